@@ -8,6 +8,8 @@ from __future__ import annotations
 import collections
 import dataclasses
 import datetime
+import enum
+import functools
 import itertools
 import random
 import sys
@@ -17,11 +19,12 @@ from collections.abc import Iterator
 from typing import Any, Optional, Union
 
 import pydantic
-from generated_classes import PLAIN, SCALARS, Member, Record
+from generated_classes import PLAIN, SCALARS, Access, Colour, Member, Record
 
 import oarlock
 
 GENERATIONS = 4
+FIRST_SEEDS = 3  # Commands with a lower seed change only tables, so they can run before the first schema.
 UTC = datetime.timezone.utc
 VALUES: dict[Any, list[Any]] = {
     **SCALARS, int: [*SCALARS[int], -10, -11, 0xF5F6], str: [*SCALARS[str], "\ud800"], bytes: [*SCALARS[bytes], b"\xf5\2\xf6\xf5\1"],
@@ -34,6 +37,7 @@ KEYS: dict[type, list[Any]] = {
     uuid.UUID: [uuid.UUID(int=n << shift) for n in (0, 1, 0xF5, 0xF6, 0xFF) for shift in (0, 64, 120)],
     datetime.datetime: [datetime.datetime(year, 1, 1, 0, 0, 0, part, UTC) for year in (1, 1969, 1970, 2030, 9999) for part in (0, 1, 246)],
 }
+INDEXED = [*PLAIN, Colour, Access, datetime.date, datetime.datetime, uuid.UUID]
 CONTAINERS: dict[str, Any] = {"list": list, "tuple": tuple, "deque": collections.deque, "dict": dict, "OrderedDict": collections.OrderedDict}
 
 Tables = list[tuple[Member, list[type]]]  # Each table has the shape of its rows, and the classes in its keys.
@@ -66,6 +70,9 @@ def random_tables(rng: random.Random) -> Tables:
         return (kind, rng.choice([str, int, uuid.UUID]), shape(depth - 1)) if kind in ("pair", "dict", "OrderedDict") else (kind, shape(depth - 1))
 
     tables = [Member("main", record(3), renamed=later(99))]
+    for added in (0, later(0)):
+        indexed = rng.choice(INDEXED)
+        tables[0].shape.members.append(Member(f"i{next(numbers)}", rng.choice([indexed, ("optional", indexed)]), added, later(99)))
     for name in ("index", "other"):
         added = later(0) % GENERATIONS
         tables.append(Member(name, shape(2), added, later(99), later(99, max(added + 1, 2))))
@@ -87,6 +94,24 @@ def parts_of(shape: Any, value: Any) -> list[tuple[Any, Any]]:
     return [(shape[-1], item) for item in (items.values() if isinstance(items, dict) else items)]
 
 
+def indexes_of(shape: Any, generation: int) -> list[tuple[Member, ...]]:
+    """Returns the indexes by which the programs loop, whether or not they declare them."""
+    members = shape.members if isinstance(shape, Record) else []
+    plain = {member.first_name: member.shape[1] if isinstance(member.shape, tuple) and member.shape[0] == "optional" else member.shape for member in members}
+    usable = [member for member in members if member.added <= generation and plain[member.first_name] in INDEXED][-2:]
+    return [(member,) for member in usable] + [tuple(usable)] * (len(usable) == 2)
+
+
+def order_of(value: Any) -> Any:
+    """Returns something that sorts as the manual says of an indexed value."""
+    if value is None or value != value:
+        return (3,) if value is None else (2,)
+    if isinstance(value, enum.Flag):
+        return 0, "|".join(sorted(name for name, bit in type(value).__members__.items() if bit & value))
+    is_aware = isinstance(value, datetime.datetime) and value.tzinfo is not None
+    return int(is_aware), value.name if isinstance(value, enum.Enum) else value
+
+
 class Oracle:
     """What the commands of one generation do. ``active`` is the generation of the group's schema."""
 
@@ -100,9 +125,38 @@ class Oracle:
     def _new(self, record: Record, values: dict[str, Any]) -> Any:
         return types.SimpleNamespace(**values)
 
-    def _range(self, rows: Any, start: Any, stop: Any, deleted: set[Any]) -> Iterator[tuple[Any, Any]]:
-        keys = [key for key in sorted(rows) if (start is None or start <= key) and (stop is None or key < stop)]
-        return ((key, rows[key]) for key in keys if key not in deleted)
+    def _range(self, rows: Any, deleted: set[Any], start: Any = None, stop: Any = None, **options: Any) -> Iterator[tuple[Any, Any]]:
+        by, prefix = options.get("by"), options.get("prefix", ())
+
+        def ordered(parts: Any) -> Any:
+            return (*map(order_of, parts[: len(by)]), *parts[len(by) :]) if by and parts else parts
+
+        def place(key: Any) -> Any:
+            return ordered((*(getattr(rows[key], name) for name in by), key)) if by else key
+
+        def is_inside(at: Any) -> bool:
+            return (start is None or ordered(start) <= at) and (stop is None or at < ordered(stop)) and (not prefix or at[: len(prefix)] == ordered(prefix))
+
+        found = sorted(((place(key), key) for key in rows if is_inside(place(key))), reverse=options.get("reverse", False))
+        return ((key, rows[key]) for at, key in found if key not in deleted and place(key) == at)
+
+    def _refuse(self, rows: Any, key: Any, row: Any) -> None:
+        """Stores a row under an unusable key."""
+        raise TypeError
+
+    def _random_range(self, rows: Any, shape: Any, keys: list[Any], rng: random.Random, active: int, deleted: set[Any]) -> Iterator[tuple[Any, Any]]:
+        indexes, reverse = indexes_of(shape, active), rng.random() < 0.4
+        if not indexes or rng.random() < 0.4:
+            start, stop = (rng.choice([None, key, key[:1] if isinstance(key, tuple) else None]) for key in sorted(keys[:2]))
+            prefix = keys[2][: rng.randrange(3)] if isinstance(keys[2], tuple) and rng.random() < 0.4 else ()
+            return self._range(rows, deleted, start, stop, prefix=prefix, reverse=reverse)
+        members = rng.choice(indexes)
+
+        def bound() -> Any:
+            parts = (*(self._value(member.shape, str(rng.random()), active) for member in members), rng.choice(keys))
+            return parts[: rng.randint(1, len(parts))] if rng.random() < 0.25 else None
+
+        return self._range(rows, deleted, bound(), bound(), prefix=bound() or (), reverse=reverse, by=tuple(map(self._name, members)))
 
     def _members(self, record: Record) -> list[Member]:
         return [member for member in record.members if member.added <= self.generation]
@@ -161,14 +215,16 @@ class Oracle:
         for name, rows in tables.items():
             for row in rows.values():
                 self._fill(self.tables[name][0].shape, row)
-        return types.SimpleNamespace(**tables)
+        return types.SimpleNamespace(**tables, journal=getattr(state, "journal", []))
 
     def show(self, state: Any) -> list[str]:
-        lines = []
+        lines = [repr(state.journal)]
         for name, (table, _) in self.tables.items():
             rows = getattr(state, self._name(table))
             lines.append(f"{name} has {len(rows)} rows")
-            lines += (ascii((key, self._describe(table.shape, row, self.generation))) for key, row in self._range(rows, None, None, set()))
+            lines += (ascii((key, self._describe(table.shape, row, self.generation))) for key, row in self._range(rows, set()))
+            for members in indexes_of(table.shape, self.generation):
+                lines.append(ascii([key for key, _ in self._range(rows, set(), by=tuple(map(self._name, members)))]))
         return lines
 
     def run(self, state: Any, name: str, seed: int, active: int) -> str:
@@ -177,6 +233,9 @@ class Oracle:
         rows, seen = getattr(state, self._name(table)), []
         keys = [rng.choice(KEYS[classes[0]]) if len(classes) == 1 else (rng.choice(KEYS[classes[0]][:4]), rng.choice(KEYS[classes[1]])) for _ in range(6)]
         deleted: set[Any] = set()
+        if name == "main" and seed >= FIRST_SEEDS:
+            state.journal[2:] = [seed]
+            state.journal.reverse()
 
         def step() -> None:
             action, key, inner = rng.choice(["put", "put", "default", "change", "change", "delete", "move"]), rng.choice(keys), str(rng.random())
@@ -193,16 +252,23 @@ class Oracle:
                 self._change(table.shape, row, inner, active)
                 if action == "move":
                     rows[rng.choice(keys)] = row
+                elif rng.random() < 0.1:
+                    try:
+                        self._refuse(rows, key, row)
+                    except TypeError:
+                        raise LookupError(ascii(seen)) from None
+            if rng.random() < 0.02:
+                raise LookupError(ascii(seen))
             seen.append((len(rows), key in rows and self._describe(table.shape, rows[key], active)))
 
         for _ in range(rng.randrange(8)):
             step()
-        if rng.random() < 0.03:
-            rows.clear()
-        if rng.random() < 0.4:
-            start, stop = (rng.choice([None, key, key[:1] if isinstance(key, tuple) else None]) for key in sorted(keys[:2]))
+        for _ in range(rng.choice([0, 0, 1, 1, 2])):
+            if rng.random() < 0.05:
+                rows.clear()
+                step()
             deleted.clear()
-            for key, row in self._range(rows, start, stop, deleted):
+            for key, row in self._random_range(rows, table.shape, keys, rng, active, deleted):
                 seen.append((key, self._describe(table.shape, row, active)))
                 if rng.random() < 0.4:
                     self._change(table.shape, row, str(rng.random()), active)
@@ -213,29 +279,37 @@ class Oracle:
 
 
 class Program(Oracle):
-    """The same commands in the replicated class ``kind``. They also write to the fields that are not active."""
+    """The same commands in the replicated class ``kind``. They also write to the fields that are not active. Each
+    generation declares other indexes."""
 
-    def __init__(self, tables: Tables, generation: int) -> None:
+    def __init__(self, tables: Tables, generation: int, atomic: bool = False) -> None:
         super().__init__(tables, generation)
         self._classes: dict[Record, Any] = {}
         self._renamed = {table.first_name: self._name(table) for table, _ in self.tables.values()}
         fields: list[Any] = [(f"other{n}", int, 0) for n in range(generation // 2 + 1)]
+        fields.append(("journal", list[int], dataclasses.field(default_factory=list)))
         generic: Any = oarlock.Table
         for table, classes in self.tables.values():
             key = classes[0] if len(classes) == 1 else CONTAINERS["tuple"][tuple(classes)]
-            fields.append((self._name(table), generic[key, self._hint(table.shape)], dataclasses.field(default_factory=oarlock.Table)))
+            indexes = [tuple(map(self._name, members)) for members in indexes_of(table.shape, generation)]
+            declared = [names for names in indexes if random.Random(f"{names} {generation}").random() < 0.6]
+            factory = functools.partial(oarlock.Table, indexes=declared)
+            fields.append((self._name(table), generic[key, self._hint(table.shape)], dataclasses.field(default_factory=factory)))
 
-        def run(state: Any, name: str, seed: int, active: int) -> str:
+        def run(state: Any, name: str, seed: int, active: int, spoils: bool = False) -> str:
             if generation % 2 and seed % 3 == 0:  # A release may read more rows than another.
                 list(getattr(state, self._renamed["main"]).values())
-            return self.run(state, name, seed, active) if name in self.tables else ""
+            result = self.run(state, name, seed, active) if name in self.tables else ""
+            if spoils:
+                self._spoil(state)
+            return result
 
         def show(state: Any) -> list[str]:
             return self.show(state)
 
         kind = dataclasses.make_dataclass("State", fields, namespace={"run": oarlock.command(run), "show": oarlock.query(show)})
         renamed = {old: new for old, new in self._renamed.items() if old.rpartition(".")[2] != new}
-        self.kind: Any = oarlock.replicated(dropped=[t.first_name for t, _ in tables if t.dropped <= generation], renamed=renamed)(kind)
+        self.kind: Any = oarlock.replicated(dropped=[t.first_name for t, _ in tables if t.dropped <= generation], renamed=renamed, atomic=atomic)(kind)
 
     def replica(self) -> oarlock.Replica:
         return oarlock.Replica(self.kind)
@@ -246,8 +320,19 @@ class Program(Oracle):
     def _new(self, record: Record, values: dict[str, Any]) -> Any:
         return getattr(self._classes[record], "model_construct", self._classes[record])(**values)
 
-    def _range(self, rows: Any, start: Any, stop: Any, deleted: set[Any]) -> Iterator[tuple[Any, Any]]:
-        return iter(rows.range(start, stop))
+    def _range(self, rows: Any, deleted: set[Any], start: Any = None, stop: Any = None, **options: Any) -> Iterator[tuple[Any, Any]]:
+        return iter(rows.range(start, stop, **options))
+
+    def _refuse(self, rows: Any, key: Any, row: Any) -> None:
+        rows[key, 0.5] = row
+
+    def _spoil(self, state: Any) -> None:
+        """Makes a change that the table refuses only when the command has ended."""
+        name, shape = self._renamed["main"], self.tables["main"][0].shape
+        if shape.base is tuple or not getattr(state, name):
+            setattr(state, name, {})
+        else:
+            object.__setattr__(next(iter(getattr(state, name).values())), self._name(indexes_of(shape, 0)[0][0]), object())
 
     def _hint(self, shape: Any) -> Any:
         if not isinstance(shape, tuple):

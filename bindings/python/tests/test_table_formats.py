@@ -45,12 +45,13 @@ KEYS = [
     (0, "80"), (1, "8101"), (255, "81ff"), (256, "820100"), (-1, "7f"), (-2, "7efe"), (-256, "7e00"), (-257, "7dfeff"),
     (0xF5F6, "82 f501 f502"), ("", "0001"), ("a\0é\ud800", "61 00ff c3a9 eda080 0001"), (b"\0\1", "00ff 01 0001"),
     (uuid.UUID(int=258), "00" * 14 + "0102"), (datetime.datetime(1970, 1, 1, 0, 0, 1, tzinfo=UTC), "83 0f4240"), (("a", 1), "610001 8101"),
+    (False, "00"), (True, "01"), (datetime.date.min, "000001"), (datetime.date(2030, 1, 2), "0b4ed7"), ((True, datetime.date.max), "01 37b9db"),
 ]  # fmt: skip
 
 
 @pytest.mark.parametrize("key, expected", KEYS, ids=ascii)
 def test_a_key_keeps_its_bytes(key: Any, expected: str) -> None:
-    assert record_of(tuple[str, int] if type(key) is tuple else type(key), key, None, None) == bytes.fromhex(f"f6 {expected} c0")
+    assert record_of(tuple[tuple(map(type, key))] if type(key) is tuple else type(key), key, None, None) == bytes.fromhex(f"f6 {expected} c0")
 
 
 class Access(enum.Flag):

@@ -1,4 +1,5 @@
 """Generated classes with tables equal dicts through a first schema, restarts, rollbacks and a series of releases.
+The releases also turn atomic commands on and off, and add and drop indexes.
 
 With OARLOCK_SEED, the tests run more and other examples.
 """
@@ -16,7 +17,7 @@ from typing import Any, Optional
 
 import pytest
 from conftest import SEED
-from generated_tables import GENERATIONS, Oracle, Program, random_tables
+from generated_tables import FIRST_SEEDS, GENERATIONS, Oracle, Program, random_tables
 from one_replica import announce, snapshot_of
 from test_replicated_edits import SERVERS, SHOW, RealGroup
 
@@ -25,8 +26,11 @@ from oarlock._classes._changed_results import ChangedResults
 from oarlock._msgpack import pack, unpack
 from oarlock._tables import _records, _row_codec, _sections
 from oarlock._tables._declarations import Declaration
+from oarlock._tables._indexes import Indexes
 from oarlock._tables._rows import Rows
 from oarlock._tables._table_set import TableSet
+from oarlock._tables._undo import FieldUndo
+from oarlock._tables._used_rows import UsedRows
 
 
 class BareGroup:
@@ -35,6 +39,7 @@ class BareGroup:
     def __init__(self, programs: list[Program], level: int) -> None:
         self.level, self.items, self.log = level, None, []
         self.replicas = {server: program.replica() for server, program in zip(SERVERS, programs)}
+        self.results: dict[int, bytes] = {}  # Those of the commands under a schema, by their place in the log.
         self.stored: dict[int, Any] = dict.fromkeys(SERVERS)
         for replica in self.replicas.values():
             announce(replica, None, 0)
@@ -60,9 +65,19 @@ class BareGroup:
             index, items, writer, prepared = self.stored[server]
             writer.write_snapshot(prepared, data := io.BytesIO())  # Commands have run since it was prepared.
             self._restore(replica, items, data.getvalue())
-        for entry in self.log[index:]:
-            entry(replica)
+        self._replay(replica, index)
         self.replicas[server] = replica
+
+    def _replay(self, replica: oarlock.Replica, start: int) -> None:
+        for index in range(start, len(self.log)):
+            result = self.log[index](replica)
+            assert index not in self.results or without_names(result) in (self.results[index], DROPPED)
+
+    def replay_all(self, program: Program) -> None:
+        """Gives the whole log to a new program."""
+        announce(replica := program.replica(), None, 0)
+        self._replay(replica, 0)
+        assert replica.query(SHOW) == self.replicas[1].query(SHOW)
 
     def snapshot(self, server: int) -> None:
         replica = self.replicas[server]
@@ -71,7 +86,9 @@ class BareGroup:
 
     def propose(self, command: bytes) -> bytes:
         results = self._append(lambda replica: replica.apply(oarlock.Entry(1, 1, 1, command)))
-        assert len(set(results) - {DROPPED}) <= 1 or self.items is None
+        assert len(set(map(without_names, results)) - {DROPPED}) <= 1 or self.items is None
+        if self.items is not None:
+            self.results[len(self.log) - 1] = without_names(max(results, key=len))
         return max(results, key=len)
 
     def query(self, server: int, request: bytes) -> bytes:
@@ -101,20 +118,29 @@ class BareGroup:
 
 
 DROPPED = pack(["", ""])  # The result of a program that lacks the table.
+UNDONE = "TypeError: the command was undone, because "
 
 
-def call_of(name: str, seed: int, active: int) -> bytes:
-    return pack({"Method": "run", "Args": {"Name": name, "Seed": seed, "Active": active}})
+def without_names(result: bytes) -> bytes:
+    """The cause of an undo names a table and a field, which a release may have renamed."""
+    return pack([UNDONE, None]) if unpack(result)[0].startswith(UNDONE) else result
+
+
+def call_of(name: str, seed: int, active: int, spoils: bool = False) -> bytes:
+    return pack({"Method": "run", "Args": {"Name": name, "Seed": seed, "Active": active, "Spoils": spoils}})
 
 
 class Series:
     def __init__(self, seed: int, real: bool) -> None:
         self.rng = random.Random(seed)
         tables = random_tables(self.rng)
-        self.programs, self.oracles = ([cls(tables, generation) for generation in range(GENERATIONS)] for cls in (Program, Oracle))
+        self.atomic = [self.rng.random() < 0.5 for _ in range(GENERATIONS)]
+        self.programs = [Program(tables, generation, self.atomic[generation]) for generation in range(GENERATIONS)]
+        self.oracles = [Oracle(tables, generation) for generation in range(GENERATIONS)]
         self.state, self.active = self.oracles[0].activated(types.SimpleNamespace()), 0
         self.running, self.backups = dict.fromkeys(SERVERS, 0), []
         self.group: Any = RealGroup(self.programs[0]) if real else self._bootstrap()
+        self.is_atomic = all(self.atomic[generation] for generation in self.running.values())
 
     def _bootstrap(self) -> BareGroup:
         """The initial members may have different programs. A leader without tables admits commands before the first schema."""
@@ -123,7 +149,7 @@ class Series:
         pytest.raises(oarlock.RejectedError, group.replicas[1].admit, call_of("main", 0, 0))
         if self.rng.random() < 0.5:
             group.propose(pack({"Method": "", "Args": {"Versions": {"run": 1}}}))
-            for seed in range(3):
+            for seed in range(FIRST_SEEDS):
                 expected = self._expect(copy.deepcopy(self.state), "main", seed)
                 result = unpack(group.propose(call_of("main", seed, 0)))
                 assert result == expected or "is not active, so the row was not stored" in result[0]
@@ -140,7 +166,13 @@ class Series:
     def _work(self) -> None:
         for _ in range(self.rng.randrange(4)):
             name, seed = self.rng.choice(["main", *self.oracles[self.active].tables]), self.rng.randrange(1 << 30)
-            expected, result = self._expect(self.state, name, seed), self.group.propose(call_of(name, seed, self.active))
+            before, spoils = copy.deepcopy(self.state), self.is_atomic and name == "main" and self.rng.random() < 0.15
+            expected, result = self._expect(self.state, name, seed), self.group.propose(call_of(name, seed, self.active, spoils))
+            if self.is_atomic and (spoils or expected[0]):
+                self.state = before
+            if spoils and not expected[0]:
+                assert unpack(result)[0].startswith(UNDONE)
+                continue
             assert unpack(result) == expected or (result == DROPPED and name not in self.oracles[max(self.running.values())].tables)
         if self.rng.random() < 0.3:
             self.group.snapshot(self.rng.choice(SERVERS))
@@ -171,9 +203,12 @@ class Series:
                     self._restart(server, generation + step)
             self.group.activate(self.programs[generation].replica().schema())
             self.state, self.active = self.oracles[generation].activated(self.state), generation
+            self.is_atomic = self.atomic[generation]
             self._work()
             self._compare(1)
         self._restart(2, self.active)
+        if isinstance(self.group, BareGroup):
+            self.group.replay_all(self.programs[-1])
 
 
 def run_series(number: int, monkeypatch: pytest.MonkeyPatch, real: bool = False) -> None:
@@ -213,6 +248,18 @@ def _run_without_handler(self: TableSet, function: Any, state: Any, call: Any) -
     return result
 
 
+def _replica_that_follows_its_program(self: Program) -> oarlock.Replica:
+    replica = oarlock.Replica(self.kind)
+    tables = replica._tables
+
+    def announce_with_own_choice(schema: Any) -> None:
+        _announce(tables, schema)
+        tables._command.is_atomic = replica.model.options.atomic
+
+    tables.announce = announce_with_own_choice
+    return replica
+
+
 BUGS = {
     "a view shares the list of pages": (_records.Records, "view", lambda self: self._pages),
     "a loop overlooks writes to its page": (_records.Records, "__getattribute__", lambda self, name: name != "_changes" and object.__getattribute__(self, name)),
@@ -222,6 +269,11 @@ BUGS = {
     "older rows follow a changed default": (Declaration, "extend", _extend_with_own_defaults),
     "columns have the program's order": (_row_codec.Shape, "fields_of", lambda self, t: [f for f in t.fields if f.type.path in self.columns]),
     "tables are active before the first schema": (TableSet, "announce", lambda self, schema: schema.items and _announce(self, schema)),
+    "an atomic program does not wait for the schema": (Program, "replica", _replica_that_follows_its_program),
+    "an undo forgets the other fields": (FieldUndo, "undo", lambda *_: None),
+    "an undo forgets a clear": (_records.Records, "become", lambda *_: None),
+    "an undo forgets the entries of a cleared index": (Indexes, "put_back", lambda *_: None),
+    "a loop overlooks the command's changes": (UsedRows, "take_changed", lambda *_: {}),
 }
 
 

@@ -114,5 +114,18 @@ def test_a_table_is_generic_in_its_keys_and_rows() -> None:
     if TYPE_CHECKING:
         prices["bolt"]  # type: ignore[index]
         prices["bolt", 4] = "cheap"  # type: ignore[assignment]
-        prices.range("bolt")  # type: ignore[arg-type]
+        prices.range("bolt")  # type: ignore[call-overload]
         next(prices.range())[1].upper()  # type: ignore[attr-defined]
+        prices.range(prefix="bolt")  # type: ignore[call-overload]
+
+
+def test_a_loop_by_an_index_takes_bounds_of_its_fields() -> None:
+    @dataclass
+    class Part:
+        size: int
+
+    parts: oarlock.Table[str, Part] = oarlock.Table({"bolt": Part(4), "nut": Part(2)}, indexes=["size"])
+    assert [name.upper() * part.size for name, part in parts.range(stop=3, by="size", reverse=True)] == ["NUT" * 2]
+    assert [part.size for part in reversed(parts.values())] == [2, 4] and next(reversed(parts)).upper() == "NUT"
+    if TYPE_CHECKING:
+        next(parts.range(by="size"))[1].upper()  # type: ignore[attr-defined]

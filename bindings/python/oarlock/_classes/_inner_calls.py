@@ -51,6 +51,12 @@ def dispatches(function: Any) -> bool:
     return function in _dispatchers
 
 
+def keep_dispatching(function: Any, wrapper: Any) -> None:
+    """Lets a wrapper take the place of ``function``, which may run another version."""
+    if function in _dispatchers:
+        _dispatchers[wrapper] = _dispatchers[function]
+
+
 def newest_version(kind: type, name: str) -> str:
     """Returns the attribute with the newest version of a command, or an empty string if the class lacks the command."""
     attributes = _versions_of(kind).get(("command", name))

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple, Optional
 
 from .._msgpack import DEPTH_MAX
-from .._table import KEY_NAMES, Table
+from .._table import KEY_NAMES, Names, Table
 from .._values._after_restore import marked_names
 from .._values._forms import Form
 from .._values._generator import key_type, own_fields
@@ -18,6 +18,7 @@ from .._values._objects import attributes_of
 from .._values._records import EXTRA
 from .._values._schema import ProgramMismatch, Schema, items_of
 from .._values._types import LOOSE, SCALARS, Field, Type
+from ._index_order import INDEXED_NAMES, can_be_indexed
 from ._keys import PARTS
 from ._row_codec import Read, Readers, Shape, Write, Writers
 
@@ -49,6 +50,17 @@ class Declaration:
         self.kind = f"table[tuple[{names}]]" if self.key.fixed else f"table[{names}]"
         self.fields = {inner.type.path: inner for t in self.row.walk() for inner in t.fields}
         self._items = frozenset(item for item in (f"{self.path} {self.kind}", *items_of(self.row)) if " attribute=" not in item)
+        self.indexes: tuple[Names, ...] = ()  # Only a new state has them, so ``require_new_tables`` sets them.
+
+    def indexed_fields(self, names: Names) -> list[Field]:
+        """Raises TypeError unless the rows have these fields, with types that an index can order."""
+        fields = {field.name: field for field in self.row.fields if not self.row.optional}
+        for name in names:
+            if name not in fields:
+                raise TypeError(f"{self.where} cannot have an index by {name!r:.100}: its rows must be of one class with a field of that name")
+            if not can_be_indexed(fields[name].type.cls):
+                raise TypeError(f"{fields[name].type.where} cannot be in an index: use a field of type {INDEXED_NAMES}")
+        return [fields[name] for name in names]
 
     def refusals(self) -> Iterator[str]:
         """Explains each type that a table cannot hold."""
@@ -214,7 +226,7 @@ def require_declared_tables(root: Type, state: Any) -> None:
 
 
 def require_new_tables(kind: type, tables: list[Declaration]) -> None:
-    """Raises TypeError unless each new state has its own empty tables."""
+    """Raises TypeError unless each new state has its own empty tables. Gives their indexes to the declarations."""
     states, seen = [kind(), kind()] if tables else [], set()
     for state in states:
         for table in tables:
@@ -225,3 +237,6 @@ def require_new_tables(kind: type, tables: list[Declaration]) -> None:
                     "field(default_factory=oarlock.Table), and fill it in a command or a migration"
                 )
             seen.add(id(value))
+            table.indexes = value._indexes if isinstance(value, Table) else ()
+            for names in table.indexes:
+                table.indexed_fields(names)

@@ -14,7 +14,8 @@ from typing import Any
 
 from .._values._objects import attributes_of
 from .._values._types import SCALARS, Type
-from ._rows import FREE, Kept, KeptRow, Rows
+from ._rows import Rows
+from ._used_rows import FREE, Kept, KeptRow
 
 OBJECTS_MAX = 100_000  # The search of one attribute ends after so many objects.
 ROWS_MAX = 1000  # So many rows of a table may stay in memory until the next command, in case one contains another row.

@@ -10,8 +10,8 @@ from typing import Any, NamedTuple
 from .._values._types import Type
 
 INT_BYTES_MAX = 127
-_EPOCH = datetime.datetime(1970, 1, 1, tzinfo=datetime.timezone.utc)
-_MICROSECOND = datetime.timedelta(microseconds=1)
+EPOCH = datetime.datetime(1970, 1, 1, tzinfo=datetime.timezone.utc)
+MICROSECOND = datetime.timedelta(microseconds=1)
 
 
 class KeyCodec(NamedTuple):
@@ -78,21 +78,43 @@ def _write_datetime(key: Any) -> bytes:
     if not isinstance(key, datetime.datetime) or key.utcoffset() is None:
         raise _mismatch(key, "a datetime with a time zone")
     try:
-        return _write_int((key.astimezone(datetime.timezone.utc) - _EPOCH) // _MICROSECOND)
+        return _write_int((key.astimezone(datetime.timezone.utc) - EPOCH) // MICROSECOND)
     except OverflowError:
         raise ValueError("a datetime in a key is outside the years 1 to 9999 in UTC") from None
 
 
 def _read_datetime(data: bytes, at: int) -> tuple[datetime.datetime, int]:
     microseconds, end = _read_int(data, at)
-    return _EPOCH + microseconds * _MICROSECOND, end
+    return EPOCH + microseconds * MICROSECOND, end
+
+
+def _write_date(key: Any) -> bytes:
+    if not isinstance(key, datetime.date) or isinstance(key, datetime.datetime):
+        raise _mismatch(key, "date")
+    return key.toordinal().to_bytes(3, "big")
+
+
+def _read_date(data: bytes, at: int) -> tuple[datetime.date, int]:
+    return datetime.date.fromordinal(int.from_bytes(data[at : at + 3], "big")), at + 3
+
+
+def _write_bool(key: Any) -> bytes:
+    if not isinstance(key, bool):
+        raise _mismatch(key, "bool")
+    return b"\1" if key else b"\0"
+
+
+def _read_bool(data: bytes, at: int) -> tuple[bool, int]:
+    return data[at] == 1, at + 1
 
 
 PARTS = {
+    bool: KeyCodec(_write_bool, _read_bool),
     int: KeyCodec(_write_int, _read_int),
     str: KeyCodec(_write_str, _read_str),
     bytes: KeyCodec(_write_bytes, _read_bytes),
     uuid.UUID: KeyCodec(_write_uuid, _read_uuid),
+    datetime.date: KeyCodec(_write_date, _read_date),
     datetime.datetime: KeyCodec(_write_datetime, _read_datetime),
 }
 

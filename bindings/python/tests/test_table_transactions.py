@@ -1,0 +1,296 @@
+"""Atomic commands, indexes and ranges in replicas, shards and plain objects. test_table_releases has them in releases.
+
+With OARLOCK_SEED, the random tests run more and other examples.
+"""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import copy
+import dataclasses
+import datetime
+import enum
+import itertools
+import math
+import random
+import types
+import warnings
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Any, Optional
+
+import pydantic
+import pytest
+from conftest import SEED, TIMEOUT
+from generated_tables import order_of
+from one_replica import OneReplica, snapshot_of
+
+import oarlock
+from oarlock import Table
+from oarlock._classes._changed_results import ChangedResults
+from oarlock._tables import _records, _used_rows
+from oarlock.testing import simulate_calls
+
+Colour = enum.Enum("Colour", "RED GREEN BLUE")
+Level = enum.IntEnum("Level", {"LOW": 1, "HIGH": 300, "NONE": -1})
+Key = tuple[datetime.date, bool, str]
+ZONES = [None, *(datetime.timezone(datetime.timedelta(hours=hours)) for hours in (0, 5, -3))]
+TEXTS = ["", "a", "a\0", "ab", "\ud800", "\U0010ffff"]
+KEY_PARTS: Any = [datetime.date.min, datetime.date.fromordinal(0xF5F6), datetime.date.fromordinal(0x1FFFF), datetime.date.max], [False, True], TEXTS
+KEYS = list(itertools.product(*KEY_PARTS))
+VALUES: dict[str, list[Any]] = {
+    "name": TEXTS, "n": [None, 0, -1, 0xF5, 0xF6, 255, 256, 2**1000 - 1, 2**1000, -(2**1000), 2**1100, -(2**1100), -(2**1101)],
+    "colour": list(Colour), "level": list(Level), "score": [0.0, -0.0, 1.5, -1.5, -2.5, 5e-324, math.inf, -math.inf, math.nan],
+    "at": [datetime.datetime(2030, 1, 1, hour, tzinfo=zone) for hour in (0, 5) for zone in ZONES],
+}  # fmt: skip
+INDEXES = [("name",), ("n",), ("colour", "score"), ("level", "at")]
+MISFIT = 5  # It is no str, so a row cannot store it as a tag.
+
+
+@dataclass
+class Row:
+    name: str
+    n: Optional[int]
+    colour: Colour
+    level: Level
+    score: float
+    at: datetime.datetime
+    tags: list[str] = field(default_factory=list)
+
+
+class Note(pydantic.BaseModel):
+    text: str = ""
+    marks: list[int] = []
+    _edits: int = 0
+
+
+class Reference(dict):
+    """What a Table should do. A loop forgets a row that is deleted, or that a later loop by its index finds elsewhere."""
+
+    def __init__(self, rows: Any = ()) -> None:
+        super().__init__(rows)
+        self.loops: list[tuple[Any, dict[Any, Any]]] = []
+
+    def __setitem__(self, key: Any, row: Any) -> None:
+        if len(key[2]) > 4096 or MISFIT in row.tags:
+            raise TypeError
+        if key not in self:
+            for _, places in self.loops:
+                places.pop(key, None)
+        super().__setitem__(key, row)
+
+    def _place(self, key: Any, by: Any) -> Any:
+        return tuple(map(order_of, (*(getattr(self[key], name) for name in by), key) if by else key))
+
+    def range(self, start: Any = None, stop: Any = None, *, prefix: Any = (), reverse: bool = False, by: Any = None) -> Any:
+        places = {key: self._place(key, by) for key in self}
+        for other, older in self.loops:
+            for key in [key for key in older if other == by and older[key] != places.get(key)]:
+                del older[key]
+        self.loops.append((by, places))
+        first, end, head = (bound and tuple(map(order_of, bound)) for bound in (start, stop, prefix))
+        inside = (key for key, at in places.items() if (first is None or first <= at) and (end is None or at < end) and at[: len(head)] == head)
+        keys = sorted(inside, key=places.__getitem__, reverse=reverse)
+        return ((key, self[key]) for key in keys if key in self and self._place(key, by) == places.get(key))
+
+
+class RandomCommand:
+    """Changes rows and fields, also through objects that it has got earlier, and inside nested loops."""
+
+    def __init__(self, state: Any, seed: int, misfits: bool) -> None:
+        self.state, self.rng, self.misfits = state, random.Random(seed), misfits
+        self.seen: list[Any] = []
+        self.held: list[Row] = []
+
+    def run(self) -> str:
+        for _ in range(self.rng.randrange(30)):
+            try:
+                self._step(self.rng.choice(KEYS), 0)
+            except (LookupError, TypeError, ValueError):
+                if self.rng.random() < 0.7:
+                    raise
+        return ascii(self.seen)
+
+    def _loop(self, depth: int) -> None:
+        rng = self.rng
+        by = rng.choice([None, *INDEXES])
+        parts = [*(VALUES[name] for name in by), KEYS] if by else KEY_PARTS
+        start, stop, prefix = (tuple(map(rng.choice, parts[: rng.randrange(len(parts) + 1)])) if rng.random() < 0.3 else None for _ in range(3))
+        found = self.state.rows.range(start, stop, prefix=prefix or (), reverse=rng.random() < 0.5, by=by)
+        for key, row in itertools.islice(found, 3 if depth else rng.choice([1, 4, 60])):
+            self.seen.append((key, row.name, row.n, row.colour, row.level, row.score))
+            if rng.random() < 0.4:
+                self._step(key if rng.random() < 0.6 else rng.choice(KEYS), depth + 1)
+
+    def _change(self, row: Row) -> None:
+        name = self.rng.choice(list(VALUES))
+        setattr(row, name, self.rng.choice(VALUES[name]))
+        row.tags[2:] = [MISFIT if self.misfits and self.rng.random() < 0.02 else name]
+
+    def _change_fields(self, choice: int) -> None:
+        state, name = self.state, self.rng.choice(TEXTS[:4])
+        state.total += 1
+        state.dice = state.dice or random.Random(1)
+        state.recent.append(choice)
+        state.groups[name].append(state.dice.randrange(9))
+        del state.groups[name][:-2]
+        state.pair[1][choice % 2 :] = bytes([choice])
+        note = state.notes.setdefault(name, Note())
+        note.marks[2:], note.text = [choice], name
+        note._edits += 1
+        state.notes.move_to_end(name)
+        state.counts[choice % 5] = state.counts.get(choice % 5, 0) + 1
+        state.highest = max(state.highest, state.counts[choice % 5])
+        if choice % 4 == 0:
+            state.notes.popitem(last=False)
+
+    def _step(self, key: Any, depth: int) -> None:
+        rows, rng, choice = self.state.rows, self.rng, self.rng.randrange(100)
+        if choice < 25:
+            rows[key] = row = Row(**{name: rng.choice(values) for name, values in VALUES.items()})
+            self.held += [row] * (choice < 8)
+        elif choice < 40 and key in rows:
+            self._change(rows[key])
+            self.held += [rows[key]] * (choice < 32)
+        elif choice < 52 and self.held:
+            self._change(rng.choice(self.held))
+        elif choice < 58:
+            self.seen.append(rows.pop(key, None) is None)
+        elif choice < 63 and key in rows:
+            rows[(*key[:2], "x" * 5000) if self.misfits and rng.random() < 0.1 else rng.choice(KEYS)] = rows.pop(key)
+        elif choice < 84 and depth < 2:
+            self._loop(depth)
+        elif choice < 96:
+            self._change_fields(choice)
+        elif choice < 98 and not depth:
+            raise LookupError
+        elif rng.random() < 0.1:
+            rows.clear()
+
+
+def show(state: Any) -> str:
+    loops = [[key for key, _ in state.rows.range(by=by, reverse=len(by) > 1)] for by in INDEXES]
+    notes = [(name, note.model_dump(exclude_unset=True), note._edits) for name, note in state.notes.items()]
+    fields = state.total, state.recent, state.groups, state.pair, state.dice and copy.copy(state.dice).random(), notes, state.highest
+    return ascii((list(state.rows.range()), loops, sorted(state.counts.items()), fields))
+
+
+def program(atomic: bool, indexes: list[Any]) -> Any:
+    @oarlock.replicated(local=["highest"], strict=True, atomic=atomic)
+    class State:
+        def __init__(self) -> None:
+            self.rows: Table[Key, Row] = Table(indexes=indexes)
+            self.counts: Table[int, int] = Table()
+            self.total: int = 0
+            self.recent: collections.deque[int] = collections.deque(maxlen=3)
+            self.groups: collections.defaultdict[str, list[int]] = collections.defaultdict(list)
+            self.pair: tuple[int, bytearray] = 1, bytearray()
+            self.dice: Any = None
+            self.notes: collections.OrderedDict[str, Note] = collections.OrderedDict()
+            self.find_highest()
+
+        @oarlock.after_restore
+        def find_highest(self) -> None:
+            self.highest = max(self.counts.values(), default=0)
+
+        @oarlock.command
+        def run(self, seed: int, misfits: bool) -> str:
+            return RandomCommand(self, seed, misfits).run()
+
+        @oarlock.query
+        def show(self) -> str:
+            return show(self)
+
+    return State
+
+
+class Expected:
+    def __init__(self, is_atomic: bool) -> None:
+        self.is_atomic = is_atomic
+        self.state = types.SimpleNamespace(**{**vars(program(False, [])()), "rows": Reference(), "counts": {}})
+
+    def run(self, seed: int, misfits: bool) -> str:
+        rows, before = self.state.rows, copy.deepcopy({**vars(self.state), "rows": None})
+        before["rows"] = Reference({key: dataclasses.replace(row, tags=row.tags.copy()) for key, row in rows.items()})
+        rows.loops.clear()
+        try:
+            result = RandomCommand(self.state, seed, misfits).run()
+            if any(MISFIT in row.tags for row in rows.values()):
+                raise TypeError
+        except Exception:
+            vars(self.state).update(before if self.is_atomic else {})
+            raise
+        return result
+
+
+def outcome(target: Any, seed: int, misfits: bool) -> str:
+    try:
+        return str(target.run(seed, misfits))
+    except (LookupError, TypeError, ValueError) as error:
+        return "failed" if isinstance(error, LookupError) else "refused"
+
+
+@pytest.fixture(autouse=True)
+def without_warnings(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """Neither the undo nor an index may look like a held row."""
+    monkeypatch.setattr(ChangedResults, "warn_of_mistakes", lambda *_: None)  # The commands have their own random numbers.
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        yield
+    assert [str(each.message) for each in caught if "a Table shares nothing" in str(each.message)] == []
+
+
+@pytest.mark.seeded
+@pytest.mark.parametrize("is_atomic", [False, True])
+@pytest.mark.parametrize("page_bytes, loops_per_sweep", [(60, 1), (300, 3), (2048, 64)])
+def test_replicas_with_and_without_indexes_and_a_plain_object_equal_dicts(
+    is_atomic: bool, page_bytes: int, loops_per_sweep: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_records, "PAGE_BYTES", page_bytes)
+    monkeypatch.setattr(_used_rows, "LOOPS_PER_SWEEP", loops_per_sweep)
+    rng, expected, outcomes = random.Random(f"{SEED} {page_bytes}"), Expected(is_atomic), collections.Counter[str]()
+    clients = [OneReplica(program(is_atomic, indexes)) for indexes in (INDEXES, INDEXES[1:3], [])]
+    plain = clients[1].kind()
+    with contextlib.ExitStack() as stack:
+        served = [stack.enter_context(client.connect()) for client in clients]
+        for step in range(300 if SEED else 30):
+            seed, before = rng.randrange(1 << 30), snapshot_of(clients[0].replica)
+            wanted = outcome(expected, seed, is_atomic)
+            outcomes[wanted] += 1
+            assert [outcome(target, seed, is_atomic) for target in (*served, plain)] == [wanted] * 4
+            assert served[0].show() == (served[1], served[2], plain)[step % 3].show() == show(expected.state)
+            assert len({(snapshot_of(client.replica), client.replica.state_hash()) for client in clients}) == 1
+            if is_atomic and wanted in ("failed", "refused"):
+                assert snapshot_of(clients[0].replica) == before
+            if rng.random() < 0.08:
+                rng.choice(clients).restart()
+                plain = copy.deepcopy(plain)
+    assert outcomes["failed"] and bool(outcomes["refused"]) == is_atomic
+
+
+@pytest.mark.seeded
+def test_each_shard_has_its_own_undo_and_indexes(make_config: Any) -> None:
+    kind, rng = program(True, INDEXES[:3]), random.Random(SEED)
+    with oarlock.serve(kind, make_config(kind="segments"), 1, kinds={"rows": lambda shard: oarlock.Replica(kind)}, timeout=TIMEOUT) as first:
+        with oarlock.connect(kind, oarlock.node_of(first).create_shards("rows", TIMEOUT, kind="rows", count=2), timeout=TIMEOUT) as shards:
+            pairs = [(served, Expected(True)) for served in (first, *shards)]
+            for served, expected in rng.choices(pairs, k=40):
+                seed = rng.randrange(1 << 30)
+                assert outcome(served, seed, True) == outcome(expected, seed, True)
+            assert [served.show() for served, _ in pairs] == [show(expected.state) for _, expected in pairs]
+
+
+@pytest.mark.seeded
+@pytest.mark.skipif(not SEED, reason="only for `make long RUN=bindings`")
+@pytest.mark.parametrize("becomes_atomic", [True, False])
+def test_simulated_clusters_switch_to_other_indexes_and_to_or_from_atomic_commands(becomes_atomic: bool) -> None:
+    def call(state: Any, rng: random.Random) -> None:
+        state.run(rng.randrange(1 << 30), False)
+
+    def has_right_indexes(state: Any) -> bool:
+        rows = Reference(state.rows.items())
+        return all([key for key, _ in state.rows.range(by=by)] == [key for key, _ in rows.range(by=by)] for by in INDEXES[1:3])
+
+    old, new = program(not becomes_atomic, INDEXES[:2]), program(becomes_atomic, INDEXES[2:])
+    simulate_calls(new, call, invariant=has_right_indexes, previous=old, clusters=1, commands=12, seed=SEED)
