@@ -36,8 +36,39 @@ func (t *Table[K, V]) Len() int { return (*typed.Table[K, V])(t).Len() }
 // Clear removes all rows, in constant time.
 func (t *Table[K, V]) Clear() { (*typed.Table[K, V])(t).Clear() }
 
+// Active reports whether the table can store rows. A new table becomes active at the same entry on all servers.
+func (t *Table[K, V]) Active() bool { return (*typed.Table[K, V])(t).Active() }
+
 // All yields the rows in key order, as they were when the loop began. The loop may change the table.
-func (t *Table[K, V]) All() iter.Seq2[K, V] { return (*typed.Table[K, V])(t).Scan(nil) }
+func (t *Table[K, V]) All() iter.Seq2[K, V] { return t.whole().All() }
 
 // From is like All, but skips the rows whose keys are less than first.
-func (t *Table[K, V]) From(first K) iter.Seq2[K, V] { return (*typed.Table[K, V])(t).Scan(&first) }
+func (t *Table[K, V]) From(first K) iter.Seq2[K, V] { return t.whole().From(first) }
+
+// Prefix selects the rows whose keys have the same first fields as key. See Range.Prefix.
+func (t *Table[K, V]) Prefix(key K, fields int) Range[K, V] { return t.whole().Prefix(key, fields) }
+
+// Backward selects all rows, in descending order.
+func (t *Table[K, V]) Backward() Range[K, V] { return t.whole().Backward() }
+
+func (t *Table[K, V]) whole() Range[K, V] { return Range[K, V]((*typed.Table[K, V])(t).Range()) }
+
+// A Range selects rows of a table, or entries of an index, for a loop. Like its table, it is valid only while the model
+// runs your function.
+type Range[K comparable, V any] typed.Range[K, V]
+
+// Prefix selects the keys that equal key in the given number of leading fields, in place of an earlier prefix. It compares
+// whole fields, never the beginning of a string. A key that is not a struct has one field. Prefix panics if the key has
+// fewer fields.
+func (r Range[K, V]) Prefix(key K, fields int) Range[K, V] {
+	return Range[K, V](typed.Range[K, V](r).Prefix(key, fields))
+}
+
+// Backward selects the descending order.
+func (r Range[K, V]) Backward() Range[K, V] { return Range[K, V](typed.Range[K, V](r).Backward()) }
+
+// All yields the range as it was when the loop began. The loop may change the table.
+func (r Range[K, V]) All() iter.Seq2[K, V] { return typed.Range[K, V](r).Scan(nil) }
+
+// From is like All, but skips the keys that come before first in the range's order.
+func (r Range[K, V]) From(first K) iter.Seq2[K, V] { return typed.Range[K, V](r).Scan(&first) }

@@ -49,7 +49,7 @@ round() {
 		check $(echo "$found" | sed 's|[^/]*=.*||; s|^|./|' | sort -u) -run "$tests" && (cd hashicorp && check ./...)
 		;;
 	tables) OARLOCK_SEED=$seed check ./test/tables -run 'PlainMaps|EqualHashes|FailingDisk|DamagedRows|MovedRows' -histories=100 ;;
-	edits) OARLOCK_SEED=$seed check ./test/edits -edits.series=6 -edits.rollouts=6 -edits.tables=200 ;;
+	edits) OARLOCK_SEED=$seed check ./test/edits -edits.series=6 -edits.rollouts=6 -edits.tables=200 -edits.banks=60 ;;
 	python) releases "not a_known_bug" ;;
 	python-bugs) releases a_known_bug ;;
 	bindings)

@@ -342,8 +342,22 @@ func (f *recordingReader) Read(b []byte) (int, error) {
 	return n, err
 }
 
+// checkIndexes fails if the function of a model's index has panicked, or depends on more than its row.
+func (g *userMachine) checkIndexes(count uint64) {
+	model, ok := g.machine.(interface{ CheckIndexes() error })
+	if !ok {
+		return
+	}
+	g.oracle.callMachine(g, count, nil, "CheckIndexes", func() {
+		if err := model.CheckIndexes(); err != nil {
+			g.oracle.fail(checkUserIndexes, g, count, nil, nil, "on server %d, %v", g.server, err)
+		}
+	})
+}
+
 // checkState compares the instance's state with the expected state after change number count.
 func (g *userMachine) checkState(count uint64, what string) {
+	g.checkIndexes(count)
 	want := g.oracle.states[g.pointAt(count)].userState
 	if !want.known {
 		return

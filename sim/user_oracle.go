@@ -22,6 +22,7 @@ var (
 	checkUserFactory    = &check{108, parts.PromiseFactory, nil}
 	checkUserCapture    = &check{109, parts.PromiseSnapshot, nil}
 	checkUserActivation = &check{110, parts.PromiseActivation, nil}
+	checkUserIndexes    = &check{111, "an index has the keys of all rows", nil}
 )
 
 // userPlan is the part of a plan that describes the user's state machine.

@@ -26,10 +26,24 @@ func (s *suite) checkReferenceRun() error {
 	if s.reference, err = m.play(s.script, nil); err != nil {
 		return err
 	}
+	if err := m.checkIndexes(); err != nil {
+		return err
+	}
 	if s.problems, err = m.problems(); err != nil || len(s.damagedSteps) == 0 {
 		return err
 	}
 	return s.executeDamagedCommands()
+}
+
+// checkIndexes fails if the function of a model's index has panicked, or depends on more than its row.
+func (m *subject) checkIndexes() error {
+	model, ok := m.machine.(interface{ CheckIndexes() error })
+	if !ok {
+		return nil
+	}
+	var fault error
+	err := catchPanic("CheckIndexes", func() { fault = model.CheckIndexes() })
+	return withRule("an index has the keys of all rows", errors.Join(err, fault))
 }
 
 // checkDeterminism runs the script on a second state machine, and reports the first command after which the two differ.

@@ -9,4 +9,6 @@
 //
 // A release that adds a table, and writes to it before it is active, must end with every acknowledged command, at the latest
 // after going back.
+//
+// Releases that turn atomic commands on or off must switch at one entry. Adding or removing an index must change no result.
 package edits

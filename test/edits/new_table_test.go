@@ -465,7 +465,9 @@ func TestARollbackReportsTheRefusedEntriesOfItsBackup(t *testing.T) {
 }
 
 func TestARequiredSnapshotNamesTheLossOfTheWayBack(t *testing.T) {
-	withShop(t, 1, func(options *server.Options) { options.Group.SnapshotLogBytes, options.Group.SnapshotKeepBytes = 8<<10, 8<<10 }, func(t *testing.T, o *tableRollout) {
+	withShop(t, 1, func(options *server.Options) {
+		options.Group.SnapshotLogBytes, options.Group.SnapshotKeepBytes = 8<<10, 8<<10
+	}, func(t *testing.T, o *tableRollout) {
 		o.send(order)
 		o.restartAll(withEarlyIndex, true)
 		for range 400 { // The test's store cannot report its free space, so the pointer moves at the log's limit.

@@ -42,11 +42,11 @@ type (
 		Kept int
 	}
 	ship struct {
-		Whole   cargo
-		Inner   cargo
-		Many    map[int]cargo
-		Rows    oarlock.Table[int, cargo]
-		Gone    oarlock.Table[int, cargo]
+		Whole cargo
+		Inner cargo
+		Many  map[int]cargo
+		Rows  oarlock.Table[int, cargo]
+		Gone  oarlock.Table[int, cargo]
 	}
 	lightShip struct {
 		_     struct{} `oarlock:"dropped=Whole"`
@@ -105,9 +105,14 @@ func loadShip(r *rand.Rand, s *ship) map[string]uint64 {
 	return want
 }
 
+// keepIndexes makes a restore read each row twice.
+func (s *lightShip) keepIndexes() {
+	s.Rows = oarlock.Indexed(oarlock.NewIndex(func(_ int, c lightCargo) []int { return []int{c.Kept} }))
+}
+
 func TestRestoreCountsExactlyTheElementsThatTheProgramDropsAtRandom(t *testing.T) {
 	r := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
-	light := newMachine[lightShip]()
+	light := newMachine[lightShip](indexedProgram)
 	for range 100 {
 		full := newMachine[ship]()
 		full.start(t, rows.Memory{}, full.Schema())

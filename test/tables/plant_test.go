@@ -3,6 +3,7 @@ package tables
 import (
 	"cmp"
 	"fmt"
+	"iter"
 	"maps"
 	"math"
 	"math/rand/v2"
@@ -54,6 +55,31 @@ type job struct {
 	Level uint64
 }
 
+func tagsOf(_ pair, j job) []pair { return j.Tags }
+
+// unluckyLevel is stored without an entry.
+const unluckyLevel = 7
+
+// levelOf breaks both rules that must harm no other index: it changes its row, and may panic.
+func levelOf(_ pair, j job) []uint64 {
+	clear(j.Tags)
+	if j.Level == unluckyLevel {
+		panic("unlucky")
+	}
+	return []uint64{j.Level}
+}
+
+var byLevel, byTag = oarlock.NewIndex(levelOf), oarlock.NewIndex(tagsOf)
+
+func (s *plant) keepIndexes() { s.Jobs = oarlock.Indexed(byLevel, byTag) }
+
+func (s *plant) requireIndexes(t *testing.T) {
+	requireIndex(t, &s.Jobs, byTag, tagsOf)
+	requireIndex(t, &s.Jobs, byLevel, func(_ pair, j job) []uint64 {
+		return slices.DeleteFunc([]uint64{j.Level}, func(level uint64) bool { return level == unluckyLevel })
+	})
+}
+
 // plainPlant is the oracle.
 type plainPlant struct {
 	jobs   map[pair]job
@@ -91,7 +117,7 @@ type worker struct {
 }
 
 func (w *worker) put(k pair) {
-	j := job{Level: pick[uint64](w.r, 0, 1, 7, math.MaxUint64)}
+	j := job{Level: pick[uint64](w.r, 0, 1, unluckyLevel, math.MaxUint64)}
 	for range w.r.IntN(4) {
 		j.Tags = append(j.Tags, randomPair(w.r))
 	}
@@ -144,18 +170,71 @@ func (w *worker) step(isInLoop bool) {
 	}
 }
 
+// A selection is a random range.
+type selection struct {
+	prefix, first      pair
+	fields             int
+	backward, hasFirst bool
+}
+
+func selected[V any](s selection, r oarlock.Range[pair, V]) iter.Seq2[pair, V] {
+	if s.backward {
+		r = r.Backward()
+	}
+	if s.hasFirst {
+		return r.From(s.first)
+	}
+	return r.All()
+}
+
+// of is the oracle for selected. An entry has the key by which a loop sorts, and then the table's key.
+func (s selection) of(entries [][2]pair) [][2]pair {
+	slices.SortFunc(entries, func(a, b [2]pair) int { return cmp.Or(comparePairs(a[0], b[0]), comparePairs(a[1], b[1])) })
+	entries = slices.Compact(entries)
+	direction := 1
+	if s.backward {
+		slices.Reverse(entries)
+		direction = -1
+	}
+	return slices.DeleteFunc(entries, func(e [2]pair) bool {
+		lacksPrefix := s.fields > 0 && e[0].Name != s.prefix.Name || s.fields > 1 && e[0].Rank != s.prefix.Rank
+		return lacksPrefix || s.hasFirst && direction*comparePairs(e[0], s.first) < 0
+	})
+}
+
+// loop reads a range of the rows or of an index, and may write meanwhile.
 func (w *worker) loop() {
-	before, first := maps.Clone(w.want.jobs), randomPair(w.r)
-	want := slices.DeleteFunc(slices.SortedFunc(maps.Keys(before), comparePairs), func(k pair) bool { return comparePairs(k, first) < 0 })
-	var got []pair
-	for k, j := range w.state.Jobs.From(first) {
-		require.Equal(w.t, before[k], j)
-		got = append(got, k)
-		if len(got) < 5 {
-			w.step(true)
+	s := selection{randomPair(w.r), randomPair(w.r), pick(w.r, 0, 1, 1, 2), pick(w.r, true, false), pick(w.r, true, false)}
+	readsIndex, action, limit := pick(w.r, true, false), pick(w.r, "read", "delete", "write"), pick(w.r, 1, 3, 60, 1000)
+	before := maps.Clone(w.want.jobs)
+	var want, got [][2]pair
+	for k, j := range before {
+		if !readsIndex {
+			j.Tags = []pair{k}
+		}
+		for _, tag := range j.Tags {
+			want = append(want, [2]pair{tag, k})
 		}
 	}
-	require.True(w.t, slices.Equal(want, got))
+	want = s.of(want)
+	visit := func(sorted, k pair) bool {
+		got = append(got, [2]pair{sorted, k})
+		if action == "delete" {
+			w.delete(k)
+		} else if action == "write" && len(got) < 5 {
+			w.step(true)
+		}
+		return len(got) < limit
+	}
+	if readsIndex {
+		selected(s, byTag.Of(&w.state.Jobs).Prefix(s.prefix, s.fields))(visit)
+	} else {
+		selected(s, w.state.Jobs.Prefix(s.prefix, s.fields))(func(k pair, j job) bool {
+			require.Equal(w.t, before[k], j)
+			return visit(k, k)
+		})
+	}
+	require.True(w.t, slices.Equal(want[:min(limit, len(want))], got), "%+v yields %v, not %v", s, got, want)
 }
 
 // A plantHistory runs replicas with random programs and stores, and the oracle.
@@ -170,7 +249,7 @@ type plantHistory struct {
 }
 
 func (h *plantHistory) newReplica() *machine[*plant] {
-	m := newMachine[plant](pick(h.r, plainProgram, atomicProgram))
+	m := newMachine[plant](pick(h.r, plainProgram, atomicProgram), pick(h.r, plainProgram, indexedProgram, indexedProgram))
 	m.start(h.t, pick[rows.Store](h.r, h.disk, rows.Memory{}), h.schema)
 	return m
 }
@@ -262,6 +341,8 @@ func (h *plantHistory) compare() {
 			require.Equal(h.t, h.oracle, got)
 			require.Len(h.t, h.oracle.jobs, s.Jobs.Len())
 		}))
+		m.requireIndexes(h.t)
+		require.NotContains(h.t, fmt.Sprint(m.Inspect().CallProblems), "is wrong")
 		_, want, _ := h.oracle.earliest()
 		due, _ := m.modelMachine.(statemachine.Scheduled).NextDue()
 		require.Equal(h.t, want, due)

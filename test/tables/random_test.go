@@ -193,7 +193,7 @@ func pathsOf(schema, other []string) paths {
 }
 
 func (h *history) newReplica(p program) *machine[tables] {
-	m := releases[p.release](p.trait)
+	m := releases[p.release](p.trait, pick(h.r, plainProgram, indexedProgram, indexedProgram))
 	m.start(h.t, pick[rows.Store](h.r, h.disk, rows.Memory{}), h.schema)
 	return m
 }
@@ -275,6 +275,7 @@ func (h *history) rollBack() {
 		require.NoError(h.t, m.ChangeSchema(h.schema))
 	}
 	h.oracle = plainCopy(past.oracle, past.common)
+	h.compare()
 }
 
 // advance finishes the rollout, takes a backup, and may begin the next rollout.
@@ -319,6 +320,7 @@ func (h *history) compare() {
 		}
 		require.NoError(h.t, m.read(func(all tables) { require.Equal(h.t, fmt.Sprint(want), fmt.Sprint(plainCopy(all, shown))) }))
 		require.Subset(h.t, m.TableHashes(), fresh.TableHashes())
+		m.requireIndexes(h.t)
 	}
 	require.NoError(h.t, fresh.Close())
 }

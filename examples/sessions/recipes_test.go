@@ -1,0 +1,113 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"math"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock"
+)
+
+// This file has the recipes of docs/go/tables.md that sessions do not need.
+
+type shop struct {
+	Customers oarlock.Table[string, customer] // by name
+	Orders    oarlock.Table[uint64, order]    // by number
+	LastOrder uint64
+}
+
+type customer struct {
+	Mail   string
+	Credit int
+}
+
+type order struct {
+	Customer string
+	Price    int
+}
+
+var shopModel = oarlock.ModelOf(&shop{
+	Customers: oarlock.Indexed(byMail),
+	Orders:    oarlock.Indexed(byCustomer),
+}).Named("shop").Strict().Atomic()
+
+var buy = oarlock.NewCommand(shopModel, "buy", func(s *shop, _ oarlock.Entry, o order) (uint64, error) {
+	s.LastOrder++
+	s.Orders.Put(s.LastOrder, o)
+	c, _ := s.Customers.Get(o.Customer)
+	if c.Credit < o.Price {
+		return 0, errors.New("the credit is too low") // This also undoes the order and its number.
+	}
+	c.Credit -= o.Price
+	s.Customers.Put(o.Customer, c)
+	return s.LastOrder, nil
+})
+
+var byMail = oarlock.NewIndex(func(_ string, c customer) []string { return []string{c.Mail} })
+
+func (s *shop) putCustomer(name string, c customer) error {
+	for owner := range byMail.Find(&s.Customers, c.Mail) {
+		if owner != name {
+			return errors.New("another customer has this address")
+		}
+	}
+	s.Customers.Put(name, c)
+	return nil
+}
+
+type orderOf struct {
+	Customer string
+	Number   uint64
+}
+
+var byCustomer = oarlock.NewIndex(func(number uint64, o order) []orderOf { return []orderOf{{o.Customer, number}} })
+
+// page returns orders from a number on, newest first. The first page begins at math.MaxUint64. next is 0 after the last.
+func (s *shop) page(from orderOf, size int) (orders []order, next uint64) {
+	for _, number := range byCustomer.Of(&s.Orders).Prefix(from, 1).Backward().From(from) {
+		if len(orders) == size {
+			return orders, number
+		}
+		o, _ := s.Orders.Get(number)
+		orders = append(orders, o)
+	}
+	return orders, 0
+}
+
+// alone runs commands on a state machine, without a server.
+type alone struct{ machine oarlock.StateMachine }
+
+func (a alone) Propose(_ context.Context, command []byte) ([]byte, error) {
+	return a.machine.Apply(oarlock.Entry{Command: command}), nil
+}
+
+func TestRefusedOrderTakesNoNumber(t *testing.T) {
+	to := alone{shopModel.New()}
+	_, err := buy.Propose(t.Context(), to, order{"ada", 1})
+	require.ErrorContains(t, err, "too low")
+	number, err := buy.Propose(t.Context(), to, order{"ada", 0})
+	require.NoError(t, err)
+	require.EqualValues(t, 1, number)
+}
+
+func TestMailAddressIsUnique(t *testing.T) {
+	var s shop
+	require.NoError(t, s.putCustomer("ada", customer{Mail: "a@example.com"}))
+	require.NoError(t, s.putCustomer("ada", customer{Mail: "a@example.com", Credit: 1}))
+	require.Error(t, s.putCustomer("bob", customer{Mail: "a@example.com"}))
+}
+
+func TestPagesHaveTheNewestOrdersFirst(t *testing.T) {
+	var s shop
+	for i, name := range []string{"bob", "ada", "bob", "eve", "bob"} {
+		s.Orders.Put(uint64(i+1), order{name, i + 1})
+	}
+	first, next := s.page(orderOf{"bob", math.MaxUint64}, 2)
+	require.Equal(t, []order{{"bob", 5}, {"bob", 3}}, first)
+	last, next := s.page(orderOf{"bob", next}, 2)
+	require.Equal(t, []order{{"bob", 1}}, last)
+	require.Zero(t, next)
+}

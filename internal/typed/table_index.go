@@ -1,0 +1,194 @@
+package typed
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+
+	"github.com/oarlock/oarlock/internal/rows"
+)
+
+// An index is a tree of entries without rows. An entry is a key in the index, followed by the row's key in the table.
+// Programs with and without an index run side by side, so nothing here may fail a write (design/transactions.md#indexes).
+
+// An Indexer is the function of an index, with any types.
+type Indexer struct {
+	place string // where the program declares it, for the status
+	// addEntries gets pointers to a row's key and to the row.
+	addEntries func(to *entryList, encodedKey []byte, key, row any)
+}
+
+// NewIndexer returns an error if a tree cannot sort the keys.
+func NewIndexer[I, K comparable, V any](keysOf func(K, V) []I, place string) (*Indexer, error) {
+	if _, err := describeTableKey(reflect.TypeFor[I](), "the index's key"); err != nil {
+		return nil, err
+	}
+	return &Indexer{place, func(to *entryList, encodedKey []byte, key, row any) {
+		keys := keysOf(*key.(*K), *row.(*V))
+		for i := range keys {
+			start := len(to.space)
+			to.space = append(rows.AppendIndexKey(to.space, reflect.ValueOf(&keys[i]).Elem()), encodedKey...)
+			to.endEntry(start)
+		}
+	}}, nil
+}
+
+// Indexed returns a Table that only carries its indexers, until a model reads them or until its first use.
+func Indexed[K comparable, V any](indexers []*Indexer) Table[K, V] {
+	return Table[K, V]{handle: &table{indexers: indexers}}
+}
+
+// indexersIn returns the indexers of the tables in the empty state, by the tables' stored names.
+func indexersIn(empty reflect.Value) map[string][]*Indexer {
+	indexers := map[string][]*Indexer{}
+	if empty.Kind() == reflect.Struct {
+		for f, value := range empty.Fields() {
+			if isTable(f.Type) && *handleIn(value) != nil {
+				indexers[storedName(f)] = (*handleIn(value)).indexers
+			}
+		}
+	}
+	return indexers
+}
+
+// A deriver computes the entries of rows in some indexes of one table.
+type deriver struct {
+	table    *table
+	indexers []*Indexer
+	lists    []entryList // one for each indexer
+
+	key, row reflect.Value // pointers to the arguments of the functions
+	// decodesForEach is true if a function could change the row for the next one, for example by sorting a slice. An index
+	// would then depend on which others the program has.
+	decodesForEach bool
+}
+
+func (t *table) newDeriver(indexers []*Indexer) *deriver {
+	key, row := tableTypes(t.field.typ)
+	return &deriver{t, indexers, make([]entryList, len(indexers)), reflect.New(key), reflect.New(row), sharesMemory(row)}
+}
+
+// add adds the entries of an encoded row to the lists. The functions get that row as Get would return it.
+func (d *deriver) add(codec *rowCodec, key, data []byte) error {
+	if err := decodeKey(key, d.key.Elem()); err != nil {
+		return err
+	}
+	for i := range d.indexers {
+		if i == 0 || d.decodesForEach {
+			d.row.Elem().SetZero()
+			if err := codec.decode(data, d.row.Elem()); err != nil {
+				return err
+			}
+		}
+		d.call(i, key)
+	}
+	return nil
+}
+
+// call runs the function of an index. If that panics, the row has no entries.
+func (d *deriver) call(i int, key []byte) {
+	defer func() {
+		if cause := recover(); cause != nil {
+			d.table.noteIndexFault(d.indexers[i], fmt.Sprintf("lacks a row, because its function has panicked: %.200v; correct the function", cause))
+		}
+	}()
+	d.indexers[i].addEntries(&d.lists[i], key, d.key.Interface(), d.row.Interface())
+}
+
+func (d *deriver) reset() {
+	for i := range d.lists {
+		d.lists[i].reset()
+	}
+}
+
+// reindex replaces the entries of old, which has the key t.key, with those of row. Either may be nil.
+func (t *table) reindex(old, row []byte) {
+	if bytes.Equal(old, row) {
+		return
+	}
+	before, after := t.derive(t.before, old), t.derive(t.after, row)
+	for i := range t.indexes {
+		t.replaceEntries(i, &before[i], &after[i])
+	}
+}
+
+func (t *table) derive(d *deriver, row []byte) []entryList {
+	d.reset()
+	if row != nil {
+		t.mustRead(d.add(t.codec, t.key, row))
+	}
+	return d.lists
+}
+
+// replaceEntries changes index i only where two lists differ.
+func (t *table) replaceEntries(i int, before, after *entryList) {
+	index := t.indexes[i]
+	before.sort()
+	after.sort()
+	for entry := range before.all {
+		if after.has(entry) {
+			continue
+		}
+		if _, found := index.Get(entry); !found {
+			t.noteIndexFault(t.indexers[i], impureFault)
+		}
+		index.Delete(entry)
+	}
+	for entry := range after.all {
+		if !before.has(entry) {
+			index.Set(entry, nil)
+		}
+	}
+}
+
+const impureFault = "is wrong, because its function has returned other keys for the same row; make it depend only on its arguments"
+
+func (t *table) describeIndex(x *Indexer) string {
+	return fmt.Sprintf("the index of %s that is declared at %s", t.path, x.place)
+}
+
+func (t *table) noteIndexFault(x *Indexer, fault string) {
+	text := t.describeIndex(x) + " " + fault
+	if t.set.isLone { // A unit test has no status.
+		panic("oarlock: " + text)
+	}
+	t.indexFault = cmp.Or(t.indexFault, text)
+}
+
+// scanIndex returns the entries in a span of an index, in ascending order. It reads all rows, and needs no tree of the index.
+func (t *table) scanIndex(x *Indexer, span rows.Span) (entries [][]byte) {
+	d := t.newDeriver([]*Indexer{x})
+	for key, row := range t.tree.Range(rows.Span{}) {
+		d.reset()
+		t.mustRead(d.add(t.codec, key, row))
+		for entry := range d.lists[0].all {
+			if bytes.Compare(entry, span.From) >= 0 && isBefore(entry, span.To) {
+				entries = append(entries, bytes.Clone(entry))
+			}
+		}
+	}
+	slices.SortFunc(entries, bytes.Compare)
+	return slices.CompactFunc(entries, bytes.Equal)
+}
+
+// CheckIndexes derives all indexes again. It returns an error if one differs, or if a function has ever misbehaved.
+func (s *State) CheckIndexes() error {
+	for _, t := range s.tables.tables {
+		for i, index := range t.indexes {
+			var stored [][]byte
+			for entry := range index.Range(rows.Span{}) {
+				stored = append(stored, bytes.Clone(entry))
+			}
+			if !slices.EqualFunc(stored, t.scanIndex(t.indexers[i], rows.Span{}), bytes.Equal) {
+				t.noteIndexFault(t.indexers[i], impureFault)
+			}
+		}
+		if t.indexFault != "" {
+			return errors.New(t.indexFault)
+		}
+	}
+	return nil
+}

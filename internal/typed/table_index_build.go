@@ -1,0 +1,81 @@
+package typed
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+
+	"github.com/oarlock/oarlock/internal/rows"
+)
+
+// indexRunBytes limits the memory for the entries that are sorted together, if the tree lies on disk. A tree in memory needs
+// as much space as all its entries anyway, and loads one run much faster than several.
+const indexRunBytes = 32 << 20
+
+// newIndexes returns an empty tree for each index.
+func (t *table) newIndexes() (indexes []rows.Tree) {
+	for range t.indexers {
+		indexes = append(indexes, t.set.store.NewTree())
+	}
+	return indexes
+}
+
+func (c *tableContent) dropIndexes() {
+	for _, index := range c.indexes {
+		index.Drop()
+	}
+}
+
+// buildIndexes gives c new indexes for its rows. It loads sorted runs, which is much faster than single writes.
+func (t *table) buildIndexes(c *tableContent) error {
+	c.dropIndexes()
+	c.indexes = t.newIndexes()
+	if len(c.indexes) == 0 || c.count == 0 {
+		return nil
+	}
+	view, err := c.tree.View()
+	if err != nil {
+		return err
+	}
+	run := t.newDeriver(t.indexers)
+	_, isInMemory := t.set.store.(rows.Memory)
+	readErr := view.Each(func(key, row []byte) bool {
+		err = run.add(c.codec, key, row)
+		if err == nil && !isInMemory && run.size() >= indexRunBytes {
+			err = run.moveInto(c.indexes)
+		}
+		return err == nil
+	})
+	if err = errors.Join(cmp.Or(readErr, err), view.Close()); err == nil {
+		err = run.moveInto(c.indexes)
+	}
+	if err != nil {
+		return fmt.Errorf("oarlock: cannot build the indexes of %s: %w", t.path, err)
+	}
+	return nil
+}
+
+// size returns the memory of the collected entries.
+func (d *deriver) size() (bytes int) {
+	for i := range d.lists {
+		bytes += d.lists[i].size()
+	}
+	return bytes
+}
+
+// moveInto loads each list into its index, and empties it.
+func (d *deriver) moveInto(indexes []rows.Tree) error {
+	for i, index := range indexes {
+		d.lists[i].sort()
+		for entry := range d.lists[i].all {
+			if err := index.Load(entry, nil); err != nil {
+				return err
+			}
+		}
+		if err := index.FinishLoad(); err != nil {
+			return err
+		}
+	}
+	d.reset()
+	return nil
+}

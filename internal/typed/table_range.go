@@ -1,0 +1,147 @@
+package typed
+
+import (
+	"bytes"
+	"fmt"
+	"iter"
+	"reflect"
+	"slices"
+
+	"github.com/oarlock/oarlock/internal/rows"
+)
+
+// Range is the underlying type of oarlock.Range, which documents its methods. For an index, V is the type of the table's key.
+type Range[K comparable, V any] struct {
+	table    *table
+	indexer  *Indexer // nil for the rows
+	prefix   []byte
+	backward bool
+}
+
+// Range selects all rows.
+func (t *Table[K, V]) Range() Range[K, V] { return Range[K, V]{table: t.open()} }
+
+// IndexRange selects all entries of an index.
+func IndexRange[I, K comparable, V any](of *Table[K, V], x *Indexer) Range[I, K] {
+	return Range[I, K]{table: of.open(), indexer: x}
+}
+
+func (r Range[K, V]) appendKey(out []byte, key reflect.Value) []byte {
+	if r.indexer != nil {
+		return rows.AppendIndexKey(out, key)
+	}
+	return rows.AppendKey(out, key)
+}
+
+// Prefix implements oarlock.Range.Prefix.
+func (r Range[K, V]) Prefix(key K, fields int) Range[K, V] {
+	whole := reflect.ValueOf(&key).Elem()
+	count, part := 1, func(int) reflect.Value { return whole }
+	if whole.Kind() == reflect.Struct && whole.Type() != timeType {
+		count, part = whole.NumField(), whole.Field
+	}
+	if fields < 0 || fields > count {
+		panic(fmt.Sprintf("oarlock: Prefix: got %d fields, but a key of the type %s has %d", fields, whole.Type(), count))
+	}
+	r.prefix = nil
+	for i := range fields {
+		r.prefix = r.appendKey(r.prefix, part(i))
+	}
+	return r
+}
+
+// Backward implements oarlock.Range.Backward.
+func (r Range[K, V]) Backward() Range[K, V] {
+	r.backward = true
+	return r
+}
+
+// Find yields the values that have the given key.
+func (r Range[K, V]) Find(key K) iter.Seq[V] {
+	r.prefix = r.appendKey(nil, reflect.ValueOf(&key).Elem())
+	return func(yield func(V) bool) {
+		r.Scan(nil)(func(_ K, value V) bool { return yield(value) })
+	}
+}
+
+// span returns the encoded keys of the range from a key on. No encoded key is a prefix of another, so the entries that
+// begin with one are exactly those that have it.
+func (r Range[K, V]) span(first *K) rows.Span {
+	span := rows.Span{From: r.prefix, To: rows.After(r.prefix), Backward: r.backward}
+	if first == nil {
+		return span
+	}
+	key := r.appendKey(nil, reflect.ValueOf(first).Elem())
+	if !r.backward {
+		if bytes.Compare(key, span.From) > 0 {
+			span.From = key
+		}
+	} else if end := rows.After(key); end != nil && isBefore(end, span.To) {
+		span.To = end
+	}
+	return span
+}
+
+// isBefore reports whether a key precedes the end of a span. A nil end follows all keys.
+func isBefore(key, end []byte) bool { return end == nil || bytes.Compare(key, end) < 0 }
+
+// Scan yields the range from a key on, or all of it if first is nil.
+func (r Range[K, V]) Scan(first *K) iter.Seq2[K, V] {
+	return func(yield func(K, V) bool) {
+		t, span := r.table, r.span(first)
+		switch {
+		case t == nil || t.count == 0 || !isBefore(span.From, span.To):
+		case r.indexer == nil:
+			yieldRows(t, span, yield)
+		default:
+			yieldEntries(t, t.entriesOf(r.indexer, span), yield)
+		}
+	}
+}
+
+func yieldRows[K comparable, V any](t *table, span rows.Span, yield func(K, V) bool) {
+	var key K
+	for encodedKey, data := range t.tree.Range(span) {
+		var row V // A new variable for each row, because a decoding method may keep a pointer to it.
+		t.mustRead(decodeKey(encodedKey, reflect.ValueOf(&key).Elem()))
+		t.mustRead(t.codec.decode(data, reflect.ValueOf(&row).Elem()))
+		if !yield(key, row) {
+			return
+		}
+	}
+}
+
+func yieldEntries[I comparable, K any](t *table, entries iter.Seq2[[]byte, []byte], yield func(I, K) bool) {
+	var pair struct {
+		InIndex I
+		InTable K
+	}
+	for entry := range entries {
+		t.mustRead(decodeKey(entry, reflect.ValueOf(&pair).Elem()))
+		if !yield(pair.InIndex, pair.InTable) {
+			return
+		}
+	}
+}
+
+// entriesOf yields a span of an index, as its tree would. Without a tree it scans the rows: a refusal would fail a command
+// on some servers only, and a tree that one loop builds would slow all later writes unasked.
+func (t *table) entriesOf(x *Indexer, span rows.Span) iter.Seq2[[]byte, []byte] {
+	if i := slices.Index(t.indexers, x); i >= 0 {
+		return t.indexes[i].Range(span)
+	}
+	if t.undeclaredIndex == "" {
+		t.undeclaredIndex = t.describeIndex(x) + " is slow, because each use reads all rows; pass it to oarlock.Indexed in the model's empty state"
+	}
+	entries := t.scanIndex(x, span)
+	if span.Backward {
+		slices.Reverse(entries)
+	}
+	return func(yield func(entry, _ []byte) bool) {
+		for _, entry := range entries {
+			if !yield(entry, nil) {
+				return
+			}
+		}
+	}
+}
