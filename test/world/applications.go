@@ -149,7 +149,7 @@ func (w *world) isSlowed(s *server) bool { return w.faultless && !s.cluster.temp
 func (w *world) newStateMachine(s *server, group raft.GroupID, dir string) oarlock.StateMachine {
 	var machine oarlock.StateMachine = kv.New()
 	if w.model {
-		machine = w.newModel(s.release, &s.defects)
+		machine = w.newModel(s.release, s.keepsIndex(), &s.defects)
 	} else if w.onDisk && !s.isWitness() {
 		var err error
 		machine, err = diskkv.Open(dir, pebblestate.Options{CacheBytes: 1 << 20})

@@ -18,6 +18,7 @@ type shape struct {
 	twoZones, followVoters  bool
 	model                   bool // the application is a Model, not the key-value store
 	tables                  bool // the Model keeps its data in tables
+	atomic                  atomicReleases
 	edit                    edit
 	startsAtLevel1          bool
 	onDisk                  bool // the key-value store keeps its keys on disk
@@ -143,6 +144,7 @@ var conditions = map[string]func(shape) bool{
 	"following":    func(s shape) bool { return s.followVoters && hasShards(s) },
 	"on-disk":      func(s shape) bool { return s.onDisk && s.shortLog },
 	"tables":       func(s shape) bool { return s.tables },
+	"atomic":       func(s shape) bool { return s.atomic != neverAtomic },
 	"slow-lookups": func(s shape) bool { return s.lookupTime > time.Second },
 }
 
@@ -174,6 +176,9 @@ func newPlan(seed uint64, words []string) (plan, error) {
 			p.faultless, p.callTime = true, oneOf(surroundings, 700*time.Millisecond, 2*time.Second, 5*time.Second, 10*time.Second)
 		}
 		p.tables = p.model && (seed+attempt/2)%2 == 0
+		if p.tables {
+			p.atomic = oneOf(rand.New(rand.NewPCG(seed, attempt)), neverAtomic, firstAtomic, secondAtomic, alwaysAtomic, alwaysAtomic)
+		}
 		p.earlyElections = p.slowTiming && rand.New(rand.NewPCG(seed, 3)).IntN(2) == 0
 		p.useHostNames()
 		if slices.ContainsFunc(words, func(word string) bool { return conditions[word] != nil && !conditions[word](p.shape) }) {
@@ -260,6 +265,7 @@ func (s shape) String() string {
 		{s.faultless, fmt.Sprint("no faults, slow calls of ", s.callTime)},
 		{s.model, "a Model whose second release has " + string(s.edit)},
 		{s.tables, "tables"},
+		{s.atomic != neverAtomic, "atomic commands in " + string(s.atomic)},
 		{!s.model, "the key-value store"},
 		{s.onDisk, "keys on disk"},
 		{s.startsAtLevel1, "level 1"},

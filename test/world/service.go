@@ -37,7 +37,9 @@ type service struct {
 func (w *world) newService() *service {
 	v := &service{application: keyValue{}, w: w, stirred: make(chan struct{}), lastAcknowledged: map[*era]*write{}}
 	if w.model {
-		v.application = firstRelease(&defects{})
+		calls := firstRelease(&defects{})
+		calls.atomic = w.atomic
+		v.application = calls
 	}
 	v.process = w.newMachine("clients").Start("clients", func() int { select {} })
 	return v
