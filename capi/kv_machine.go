@@ -177,7 +177,7 @@ func (m *durableKVMachine) SyncDurable(through uint64) error {
 }
 
 // FlushDurable implements apply.Flusher.
-func (m *durableKVMachine) FlushDurable(through uint64) (uint64, error) {
+func (m *durableKVMachine) FlushDurable(through uint64) error {
 	return m.kv.db.FlushDurable(through)
 }
 

@@ -212,8 +212,7 @@ func (j *compactJob) compactBehindOnly() {
 // removes the snapshots first, so that the log still has the entries after every snapshot that can be listed.
 func (j *compactJob) compactBehindSynced() {
 	// The state must also be flushed up to the entries that are gone already, because only the snapshots may cover them.
-	flushed, err := j.applier.Flush(max(j.limit, j.compactedBefore))
-	if err != nil {
+	if err := j.applier.Flush(max(j.limit, j.compactedBefore)); err != nil {
 		j.retryableErr = err
 		return
 	}
@@ -229,7 +228,7 @@ func (j *compactJob) compactBehindSynced() {
 	if j.retryableErr != nil {
 		j.retryableErr = fmt.Errorf("cannot remove the snapshots that are no longer needed: %w", j.retryableErr)
 	}
-	j.compactLog(min(j.limit, flushed))
+	j.compactLog(j.limit)
 }
 
 // compactLog deletes the entries up to through, if there are any. It returns false if the log has failed.

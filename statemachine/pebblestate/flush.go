@@ -10,22 +10,18 @@ import (
 const flushSpaceMemtables = 8
 
 // FlushDurable is for the server, which calls it before it deletes the log entries up to through. It makes their state
-// independent of Pebble's write-ahead logs, which a job that cleans up *.log files may delete. It returns the last entry
-// that the server may delete. That is less than through if the disk is too full for a flush.
+// independent of Pebble's write-ahead logs, which a job that cleans up *.log files may delete. On a nearly full disk it does
+// nothing, because only the deletion of those entries can free space.
 //
 // Commands continue during the call. A type that wraps Machine without embedding it should forward this method.
-func (m *Machine) FlushDurable(through uint64) (flushed uint64, err error) {
-	err = m.use(func() error {
-		if flushed, err = m.db.flushedIndex(); err != nil || flushed >= through {
+func (m *Machine) FlushDurable(through uint64) error {
+	return m.use(func() error {
+		flushed, err := m.db.flushedIndex()
+		if err != nil || flushed >= through {
 			return err
 		}
-		if err := m.db.flushIfSpace(); err != nil {
-			return err
-		}
-		flushed, err = m.db.flushedIndex()
-		return err
+		return m.db.flushIfSpace()
 	})
-	return min(flushed, through), err
 }
 
 // flushedIndex returns the last entry that the tables include.

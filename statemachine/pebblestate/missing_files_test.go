@@ -138,9 +138,7 @@ func (c *crashRun) runUntilKill(disk *vfs.MemFS) *vfs.MemFS {
 		case 1, 2:
 			oldest = c.states[c.r.IntN(len(c.states))].index
 			require.NoError(c.t, m.SyncDurable(c.newest().index))
-			flushed, err := m.FlushDurable(oldest)
-			require.NoError(c.t, err)
-			require.Equal(c.t, oldest, flushed)
+			require.NoError(c.t, m.FlushDurable(oldest))
 		default:
 			require.NoError(c.t, c.applyBatch(m))
 		}
@@ -275,8 +273,7 @@ func TestRunningDatabaseOutlivesTheDeletionOfItsWriteAheadLogs(t *testing.T) {
 	m := mustOpen(t, testOptions(disk))
 	for index := uint64(1); index <= 4; index++ {
 		put(t, m, index, byte(index))
-		_, err := m.FlushDurable(index) // It reuses a file of the previous round.
-		require.NoError(t, err)
+		require.NoError(t, m.FlushDurable(index)) // It reuses a file of the previous round.
 		lose(t, disk, filesOf(t, disk, isWAL), false)
 	}
 	require.NoError(t, m.Close())
@@ -291,14 +288,15 @@ func TestFlushDurableFlushesOnlyIfItMustAndCan(t *testing.T) {
 	m := mustOpen(t, testOptions(disk))
 	requireFlush := func(through, want uint64, flushes int64) {
 		t.Helper()
-		flushed, err := m.FlushDurable(through)
+		require.NoError(t, m.FlushDurable(through))
+		flushed, err := m.db.flushedIndex()
 		require.NoError(t, err)
 		require.Equal(t, []any{want, flushes}, []any{flushed, m.db.Metrics().Flush.Count})
 	}
 	put(t, m, 1, 1)
 	put(t, m, 2, 2)
 	requireFlush(0, 0, 0)
-	requireFlush(1, 1, 1)
+	requireFlush(1, 2, 1)
 	put(t, m, 3, 3)
 	requireFlush(2, 2, 1)
 	disk.TestingSetDiskUsage(vfs.DiskUsage{TotalBytes: 1 << 30, AvailBytes: 100})
