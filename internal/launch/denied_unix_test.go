@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/system/osfile"
@@ -103,6 +104,17 @@ func TestEveryStartNamesTheModeOfAClosedDirectory(t *testing.T) {
 		requireExplained(t, err, dir+" has mode 0 ")
 		require.ErrorContains(t, err, "chmod -R u+rwX "+dir)
 	}
+}
+
+func TestServerFromAConfigurationNamesTheModeOfAClosedDirectory(t *testing.T) {
+	dir := unprivilegedDir(t)
+	c, err := config.Generate(1, dir, 1)
+	require.NoError(t, err)
+	require.NoError(t, c.Format(1))
+	require.NoError(t, os.Chmod(dir, 0))
+	t.Cleanup(func() { require.NoError(t, os.Chmod(dir, 0o700)) })
+	_, err = c.OpenServer(1, kv.New(), nil)
+	requireExplained(t, err, dir+" has mode 0 ")
 }
 
 func TestStartThatCannotOpenAFileOfItsStoreNamesTheFilesMode(t *testing.T) {
