@@ -2,6 +2,7 @@ package server
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -40,7 +41,7 @@ func (e *earlyWriteCheck) writes() apply.EarlyWrites {
 
 // doubted returns the last of the given writes that needs a proof, or zero.
 func (e *earlyWriteCheck) doubted(writes apply.EarlyWrites) raft.Index {
-	last := max(writes.LastReplayed, e.r.replay.record.EarlyDiffers)
+	last := max(writes.LastReplayed, e.r.replay.record.EarlyDoubt)
 	if !writes.Exist() || last <= e.r.replay.record.EarlyConfirmed {
 		return 0
 	}
@@ -51,7 +52,7 @@ func (e *earlyWriteCheck) isInDoubt() bool { return e.doubted(e.writes()) != 0 }
 
 // hasDiffered reports whether a check has found a difference, and no proof has followed.
 func (e *earlyWriteCheck) hasDiffered() bool {
-	return e.r.replay.record.EarlyDiffers > e.r.replay.record.EarlyConfirmed
+	return e.r.replay.record.EarlyDiffers && e.r.replay.record.EarlyDoubt > e.r.replay.record.EarlyConfirmed
 }
 
 // withholds reports whether a state with the given writes may be wrong, so that the build is not accepted and its hash not
@@ -107,8 +108,8 @@ func (e *earlyWriteCheck) turn(now time.Duration) {
 // end forgets the findings about writes on which the state no longer depends.
 func (e *earlyWriteCheck) end() {
 	e.awaited, e.lacksProof = 0, false
-	if e.r.replay.record.EarlyDiffers != 0 && e.hasCaughtUp() {
-		e.r.replay.changeFindings(func(f *wire.ReplayRecord) { f.EarlyDiffers = 0 })
+	if e.r.replay.record.EarlyDoubt != 0 && e.hasCaughtUp() {
+		e.r.replay.changeFindings(func(f *wire.ReplayRecord) { f.EarlyDoubt, f.EarlyDiffers = 0, false })
 	}
 }
 
@@ -125,7 +126,18 @@ func (e *earlyWriteCheck) needsCheck() bool { return e.writes().Last > e.checked
 
 // isPending reports whether member wait must wait. A doubt never ends by a timeout.
 func (e *earlyWriteCheck) isPending() bool {
-	return e.awaited != 0 || e.awaitsProof() || e.needsCheck() && e.r.now >= e.quietUntil
+	asksNext := e.needsCheck() && e.r.now >= e.quietUntil
+	return e.awaited != 0 || asksNext || e.awaitsProof() || e.mayPrecedeActivation()
+}
+
+// mayPrecedeActivation reports whether a check runs for which a new table may be waiting. After the last member wait of a
+// rollout, callers expect the new commands to work.
+func (e *earlyWriteCheck) mayPrecedeActivation() bool {
+	if !e.enabled || len(e.r.applier.InactiveTables()) == 0 {
+		return false
+	}
+	isRunning := func(own *ownCheck) bool { return own.request.Action != "" && own.jobs > 0 }
+	return slices.ContainsFunc(e.r.checks.own, isRunning) || e.r.upgrades.isCheckingTables()
 }
 
 func (e *earlyWriteCheck) deadline() time.Duration {
@@ -180,6 +192,9 @@ func (e *earlyWriteCheck) conclude(check *wire.CheckRequest, own *ownCheck) {
 	case isComplete:
 		e.lacksProof = true
 	}
+	if own.report.EarlyWrite != 0 && verdict != compare.EarlyDiffers {
+		e.shareDoubt(&own.report, reports)
+	}
 	isHarmful := func(report wire.CheckReport) bool {
 		return compare.JudgeEarlyWrites(&report, reports) != compare.EarlyHarmless
 	}
@@ -222,7 +237,19 @@ func (e *earlyWriteCheck) recordDifference(index raft.Index) {
 		return
 	}
 	e.recordFirstStart()
-	e.r.replay.changeFindings(func(f *wire.ReplayRecord) { f.EarlyDiffers, f.EarlyConfirmed = index, 0 })
+	e.r.replay.changeFindings(func(f *wire.ReplayRecord) { f.EarlyDoubt, f.EarlyDiffers, f.EarlyConfirmed = index, true, 0 })
+}
+
+// shareDoubt takes over the doubt of a peer with the same state. Otherwise replacing the doubting servers would end it.
+func (e *earlyWriteCheck) shareDoubt(own *wire.CheckReport, reports []wire.CheckReport) {
+	for i := range reports {
+		peer, record := &reports[i], e.r.replay.record
+		isNew := peer.EarlyDoubt > max(record.EarlyDoubt, record.EarlyConfirmed, own.EarlyDoubt)
+		if isNew && compare.SameState(own, peer) && compare.JudgeEarlyWrites(peer, reports) == compare.EarlyUnproven {
+			e.recordFirstStart()
+			e.r.replay.changeFindings(func(f *wire.ReplayRecord) { f.EarlyDoubt = peer.EarlyDoubt })
+		}
+	}
 }
 
 func (e *earlyWriteCheck) finishCheck(index raft.Index) {
@@ -232,6 +259,14 @@ func (e *earlyWriteCheck) finishCheck(index raft.Index) {
 	}
 	e.checked, e.awaited = max(e.checked, index), 0
 	e.quietUntil = r.now + max(r.group.CheckInterval, time.Duration(hashPauseFactors[hashForCheck])*r.hashes.cost)
+}
+
+// reportDetachedSnapshot warns of a snapshot that may lack acknowledged writes, because a backup may be made of it.
+func (e *earlyWriteCheck) reportDetachedSnapshot(index raft.Index) {
+	if e.isInDoubt() && e.writes().First <= index {
+		e.r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("the snapshot at %d lacks the commands that this program has refused "+
+			"because they write to a table that is not active yet, so no restart uses it; take a new backup after going back", index)})
+	}
 }
 
 // noteRequiredSnapshot records that the previous program can no longer execute the refused commands on this server.

@@ -23,13 +23,14 @@ type tableCheck struct {
 	obstacles []UpgradeBlocker
 }
 
-// tableBlockers returns the members that keep the leader from activating the tables in next, and requests the check that
-// is missing. If mayPass is true, that check is under way, and callers should wait for it.
-func (u *upgrades) tableBlockers(now time.Duration, next wire.Rules, programs []memberProgram) (blockers []UpgradeBlocker, mayPass bool) {
+// tableBlockers returns the members that keep the leader from activating the tables in next. It requests the check that is
+// missing, and lets callers wait for it.
+func (u *upgrades) tableBlockers(now time.Duration, next wire.Rules, programs []memberProgram) []UpgradeBlocker {
 	r, l := u.r, &u.leader
-	if !r.replay.early.enabled || !r.applier.ActivatesTable(next.Schema) {
+	isBeyondDoubt := len(programs) == 1 && !r.replay.early.writes().Exist() // A leader that plans has replayed its log.
+	if !r.replay.early.enabled || !r.applier.ActivatesTable(next.Schema) || isBeyondDoubt {
 		l.tables = nil
-		return nil, false
+		return nil
 	}
 	var runs []raft.RunID
 	for _, p := range programs {
@@ -41,30 +42,42 @@ func (u *upgrades) tableBlockers(now time.Duration, next wire.Rules, programs []
 			l.tables.obstacles = append(l.tables.obstacles, UpgradeBlocker{Server: p.id, Reason: uncheckedReason})
 		}
 	}
-	t := l.tables
-	if t.isDone {
-		return t.obstacles, false
+	if !l.tables.isDone {
+		u.awaitTableCheck(now)
 	}
+	return l.tables.obstacles
+}
+
+// awaitTableCheck requests the check, and decides who waits for it. A member with a long replay can delay it for minutes.
+func (u *upgrades) awaitTableCheck(now time.Duration) {
+	r, l, t := u.r, &u.leader, u.leader.tables
 	if now >= t.askAt && !r.checkLeader.hasOpenWork() {
 		t.askAt = now + max(r.timeoutMax(), min(now-t.began, trialPauseMax)) // Each attempt makes every member hash its state.
 		r.checks.askForCheckNow()
 	}
+	usualDuration := peerWaitTimeouts*r.timeoutMax() + 2*r.hashes.cost
+	isAboutToEnd := now < t.began+usualDuration || len(r.hashes.running) > 0
 	// An action is answered after the activations that follow from it. A request for the status must not wait as long.
-	waitMax := peerWaitTimeouts * r.timeoutMax()
-	if l.performed {
-		waitMax = snapshotWaitMax
-	}
-	return t.obstacles, now < t.began+waitMax
+	l.polling = u.isCheckingTables() && (isAboutToEnd || l.performed)
+	// After a start of all servers, the first commands may already need the table. During a rollout, commands continue.
+	hasServed := r.inflight.end != 0 || u.hasAdmitted()
+	l.pausing = l.polling && isAboutToEnd && !hasServed
+}
+
+// isCheckingTables reports whether this leader expects the result of its tableCheck soon.
+func (u *upgrades) isCheckingTables() bool {
+	t := u.leader.tables
+	return t != nil && !t.isDone && u.r.now < t.began+snapshotWaitMax
 }
 
 // mayFinalizeTables reports whether the oldest request may finalize the group with the rules next. Otherwise the request
 // waits or has been refused. The log may have commands from before the program had tables.
 func (u *upgrades) mayFinalizeTables(now time.Duration, next wire.Rules, programs []memberProgram) bool {
-	blockers, _ := u.tableBlockers(now, next, programs)
+	blockers := u.tableBlockers(now, next, programs)
 	switch {
 	case len(blockers) == 0:
 		return true
-	case !u.leader.tables.isDone && now < u.leader.tables.began+snapshotWaitMax:
+	case u.isCheckingTables():
 		u.leader.polling = true
 	default:
 		u.leader.tables = nil

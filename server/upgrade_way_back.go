@@ -104,6 +104,7 @@ func (w *wayBack) admits(index raft.Index, dropped []string) bool {
 		r.replay.early.noteRequiredSnapshot(index)
 		return true
 	case fields == "":
+		r.replay.early.reportDetachedSnapshot(index)
 		return !w.mayNeedReplay()
 	}
 	r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("the snapshot at %d lacks %s, which this program drops, so no restart "+

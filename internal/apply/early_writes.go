@@ -8,7 +8,7 @@ import (
 )
 
 // EarlyWrites bounds the entries in which a layer has refused a write to a table that is not active yet
-// (design/tables.md#early-writes). It is zero if the current state does not depend on such an entry, or if a table has
+// (design/tables.md#early-writes). It is zero if the current state does not depend on such an entry, or if all tables have
 // become active since.
 //
 // A layer only counts those writes, so the bounds are as exact as the batches. No batch may span the entry of SetReplayEnd.
@@ -83,4 +83,8 @@ func (a *Applier) ActivatesTable(schema []string) bool {
 		_, has := slices.BinarySearch(schema, item)
 		return has
 	})
+}
+
+func (a *Applier) activatesAllTables(schema []string) bool {
+	return firstMissing(a.InactiveTables(), schema) == ""
 }

@@ -1,0 +1,99 @@
+package edits
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// A largeState needs a second for each hash.
+type largeState struct{ layer }
+
+func (s largeState) StateHash() uint64 {
+	time.Sleep(time.Second)
+	return s.layer.StateHash()
+}
+
+func (o *tableRollout) enlargeState() {
+	for i, release := range o.shop.releases {
+		o.shop.releases[i] = func() statemachine.StateMachine { return largeState{release().(layer)} }
+	}
+}
+
+func TestTheFirstCommandAfterAStartOfAllServersWaitsForTheNewTable(t *testing.T) {
+	for _, servers := range []int{1, 3} {
+		t.Run(fmt.Sprint(servers), func(t *testing.T) {
+			withShop(t, servers, nil, func(t *testing.T, o *tableRollout) {
+				o.send(gift)
+				time.Sleep(checkTime)
+				o.enlargeState()
+				for _, id := range o.IDs() {
+					o.stop(id, false)
+				}
+				for _, id := range o.IDs() {
+					o.start(id, withEarlyIndex)
+				}
+				o.send(order)
+				require.Empty(t, o.refused)
+				require.Empty(t, o.takeAlarms())
+			})
+		})
+	}
+}
+
+func TestTheLastMemberWaitOfARolloutWaitsForTheCheckOfANewTable(t *testing.T) {
+	withShop(t, 3, nil, func(t *testing.T, o *tableRollout) {
+		o.send(gift)
+		time.Sleep(checkTime)
+		o.enlargeState()
+		for _, id := range o.IDs() {
+			if id == 3 { // A leader that has served no command would let the next one wait.
+				require.NoError(t, o.Client().TransferLeadership(t.Context(), 1))
+			}
+			o.send(gift)
+			time.Sleep(checkTime)
+			o.stop(id, false)
+			o.start(id, withEarlyIndex)
+			require.Empty(t, o.awaitChecks())
+			time.Sleep(300 * time.Millisecond) // The command checks twice, with an election timeout between.
+			require.Empty(t, o.awaitChecks())
+		}
+		o.send(order)
+		require.Empty(t, o.refused)
+	})
+}
+
+func TestADoubtOutlastsTheServersThatHaveReplayedTheCommand(t *testing.T) {
+	withShop(t, 3, nil, func(t *testing.T, o *tableRollout) {
+		o.send(order)
+		o.restartAll(withEarlyIndex, true)
+		for _, id := range o.IDs() {
+			o.stop(id, true)
+			time.Sleep(checkTime) // The leader refuses to replace a store that it has just seen.
+			member, err := o.Replace(id)
+			require.NoError(t, err)
+			o.start(id, withEarlyIndex)
+			_, err = o.Client().ChangeMembership(t.Context(), raft.MembershipChange{Changes: []raft.Change{{Kind: raft.ChangeReplace, Member: member}}})
+			require.NoError(t, err)
+			time.Sleep(checkTime)
+		}
+		require.False(t, o.isIndexActive())
+		o.goBack()
+	})
+}
+
+func TestASnapshotThatLacksRefusedCommandsIsReported(t *testing.T) {
+	withShop(t, 1, nil, func(t *testing.T, o *tableRollout) {
+		o.send(order)
+		o.restartAll(withEarlyIndex, true)
+		require.NoError(t, o.Server(1).TakeSnapshot(t.Context(), raft.DefaultGroup))
+		time.Sleep(checkTime)
+		require.Contains(t, strings.Join(o.takeAlarms(), ""), "take a new backup after going back")
+	})
+}
