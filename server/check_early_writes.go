@@ -99,7 +99,11 @@ func (e *earlyWriteCheck) turn(now time.Duration) {
 	if e.awaited != 0 && e.hasCaughtUp() && now >= e.askAt {
 		e.ask(now)
 	}
-	if problem := e.problem(); !errors.Is(problem, e.listed) {
+	problem := e.problem()
+	if problem == nil && e.isSuspect && r.quarantine.findings.Quarantine != 0 { // The quarantine advises to replace this state.
+		problem = errEarlyWriteOfPeers
+	}
+	if !errors.Is(problem, e.listed) {
 		e.listed = problem
 		r.checks.reportProblem("early writes", problem)
 	}
@@ -278,9 +282,9 @@ func (e *earlyWriteCheck) noteRequiredSnapshot(index raft.Index) {
 	}
 }
 
-const earlyWriteAdvice = "start the previous program on every server, which then executes the refused commands, and replace no " +
-	"state before that; then release a program that writes the table only in a new version; to accept the loss instead, make " +
-	"all replicas equal, and run `oarlock verify --dismiss`"
+const earlyWriteAdvice = "start the previous program on every server, which then executes the refused commands; until then, " +
+	"ignore any advice to replace a state; afterwards, release a program that writes the table only in a new version; to accept " +
+	"the loss instead, make all replicas equal, and run `oarlock verify --dismiss`"
 
 var (
 	errEarlyWriteDiffers = errors.New("this program has refused commands because they write to a table that is not active yet, " +
@@ -288,6 +292,8 @@ var (
 	errEarlyWriteUnproven = errors.New("this program has refused old commands of the log because they write to a table that is not " +
 		"active yet; the previous program may have completed them, and neither a stored hash nor another server shows that it has " +
 		"not; " + earlyWriteAdvice)
+	errEarlyWriteOfPeers = errors.New("other servers have refused commands because they write to a table that is not active yet, " +
+		"so this quarantined server may have the only right state; " + earlyWriteAdvice)
 	errEarlyWriteLost = errors.New("a program has refused commands because they wrote to a table that was not active yet, and the " +
 		"log's size or a repair required a snapshot of that state, so this server may lack acknowledged writes; " +
 		repairAdvice + "; " + dismissAdvice)

@@ -298,8 +298,8 @@ func (c *stateChecks) recordObservation(own *ownCheck, o apply.Observation) {
 	c.r.replay.early.addToReport(report, o)
 	if own.request.Action != "" {
 		report.Unchecked = unhashedNotes(c.r.applier.Inspection().Unhashed)
-		if c.r.replay.peers.stage == peersMissing {
-			report.Unchecked = append(report.Unchecked, fmt.Sprintf("on server %d, %s", c.self.Server, c.r.replay.peers.unchecked()))
+		if entries := c.r.replay.peers.unchecked(); entries != "" && c.r.replay.peers.stage == peersMissing {
+			report.Unchecked = append(report.Unchecked, fmt.Sprintf("on server %d, %s", c.self.Server, entries))
 		}
 	}
 	if !c.sumsResults {

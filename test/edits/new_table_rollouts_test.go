@@ -97,3 +97,21 @@ func TestASnapshotThatLacksRefusedCommandsIsReported(t *testing.T) {
 		require.Contains(t, strings.Join(o.takeAlarms(), ""), "take a new backup after going back")
 	})
 }
+
+func TestAQuarantinedServerWithTheRightStateWarnsOfItsReplacement(t *testing.T) {
+	withShop(t, 3, nil, func(t *testing.T, o *tableRollout) {
+		o.send(order)
+		require.NoError(t, o.Settle(t.Context()))
+		for _, id := range o.IDs() {
+			o.stop(id, id != 3) // Only server 3 takes a snapshot, and so keeps the order.
+		}
+		for _, id := range o.IDs() {
+			o.start(id, withEarlyIndex)
+		}
+		time.Sleep(checkTime)
+		require.True(t, o.statusOf(3).Checks.Quarantined)
+		require.Contains(t, strings.Join(o.Server(3).Status().Troubles, "\n"), "may have the only right state")
+		o.goBack()
+		require.NotContains(t, o.problems(), "not active yet")
+	})
+}

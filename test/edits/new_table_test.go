@@ -232,6 +232,9 @@ func (o *tableRollout) requireWhole() {
 	require.Empty(o.t, o.missing())
 	result, err := o.Client().Check(o.t.Context(), client.CheckNow)
 	require.NoError(o.t, err)
+	for _, note := range result.Unchecked {
+		require.NotRegexp(o.t, `^on server \d+, $`, note)
+	}
 	require.False(o.t, slices.ContainsFunc(result.Differences, func(d client.Difference) bool { return d.Kind == client.DifferenceState }),
 		"%+v", result)
 }
