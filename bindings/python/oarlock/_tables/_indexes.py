@@ -39,7 +39,7 @@ class Index:
         self._writers = [*writers, key_codec(declared.key, for_bounds=True).write]
         self._write_values = self.write_bound if len(names) > 1 else writers[0]
         self.values_of = operator.attrgetter(*names)
-        self.entries = Records(bytes, len)  # An entry is its own key, and needs no digest.
+        self.entries = Records(bytes, has_sum=False)  # An entry is its own key.
         # While these stay, so do the entries of all records: the values in older rows, and the names of members with aliases.
         own = {path: default.data for path, default in declared.defaults.items()}
         self.basis = [(shape.columns.get(t.path, own.get(t.path)), _has_aliases(t) and members) for t, members in zip(types, active)]

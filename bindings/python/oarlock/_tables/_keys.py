@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 from .._values._types import Type
 
 INT_BYTES_MAX = 127
+_HEADS = [((0x80 + size) << 8 * size, size + 1) for bits in range(65) for size in [(bits + 7) >> 3]]  # By the bits of an int.
 EPOCH = datetime.datetime(1970, 1, 1, tzinfo=datetime.timezone.utc)
 MICROSECOND = datetime.timedelta(microseconds=1)
 
@@ -28,6 +29,9 @@ def _mismatch(key: Any, wanted: str) -> TypeError:
 def _write_int(key: Any) -> bytes:
     if not isinstance(key, int):
         raise _mismatch(key, "int")
+    if 0 <= key < 1 << 64:  # The usual case gets the same bytes sooner.
+        head, length = _HEADS[key.bit_length()]
+        return (key + head).to_bytes(length, "big")
     size = ((key if key >= 0 else -1 - key).bit_length() + 7) >> 3
     if size > INT_BYTES_MAX:
         raise ValueError(f"an int in a key has more than {INT_BYTES_MAX} bytes")
@@ -56,7 +60,7 @@ def _read_bytes(data: bytes, at: int) -> tuple[bytes, int]:
 def _write_str(key: Any) -> bytes:
     if not isinstance(key, str):
         raise _mismatch(key, "str")
-    return _write_bytes(key.encode("utf-8", "surrogatepass"))
+    return key.encode("utf-8", "surrogatepass").replace(b"\0", b"\0\xff") + b"\0\1"
 
 
 def _read_str(data: bytes, at: int) -> tuple[str, int]:
