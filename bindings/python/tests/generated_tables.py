@@ -35,6 +35,8 @@ KEYS: dict[type, list[Any]] = {
     str: ["".join(letters) for n in range(3) for letters in itertools.product("\0\1é\udfff\U00010000", repeat=n)],
     bytes: [bytes(codes) for n in range(3) for codes in itertools.product(b"\0\1\xf5\xf6\xff", repeat=n)],
     uuid.UUID: [uuid.UUID(int=n << shift) for n in (0, 1, 0xF5, 0xF6, 0xFF) for shift in (0, 64, 120)],
+    bool: [False, True],
+    datetime.date: [datetime.date.fromordinal(base + step) for base in (1, 244, 0xF5F5, 0x1FFFF, 3_652_057) for step in range(3)],
     datetime.datetime: [datetime.datetime(year, 1, 1, 0, 0, 0, part, UTC) for year in (1, 1969, 1970, 2030, 9999) for part in (0, 1, 246)],
 }
 INDEXED = [*PLAIN, Colour, Access, datetime.date, datetime.datetime, uuid.UUID]

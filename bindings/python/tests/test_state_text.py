@@ -140,7 +140,7 @@ def key_text(key: Any) -> str:
         return ", ".join(map(key_text, key))
     if isinstance(key, datetime.datetime):
         return key.replace(tzinfo=None).isoformat() + "Z"
-    return str(key) if isinstance(key, uuid.UUID) else plain_text(key)
+    return str(key) if isinstance(key, (uuid.UUID, datetime.date)) else plain_text(key)
 
 
 def row_text(shape: Any, value: Any) -> str:

@@ -214,6 +214,11 @@ var pythonKeyParts = map[string]keyReader{
 	"str":   escapedKey(stringText),
 	"bytes": escapedKey(bytesText),
 	"int":   integerKey((*big.Int).String),
+	"bool":  fixedKey(1, func(b []byte) string { return strconv.FormatBool(b[0] == 1) }),
+	"date": fixedKey(3, func(b []byte) string {
+		ordinal := int(b[0])<<16 | int(b[1])<<8 | int(b[2])
+		return time.Date(1, time.January, ordinal, 0, 0, 0, 0, time.UTC).Format(time.DateOnly)
+	}),
 	"datetime": integerKey(func(microseconds *big.Int) string {
 		t := time.UnixMicro(microseconds.Int64())
 		return timeText(t.Unix(), uint32(t.Nanosecond()))

@@ -101,3 +101,16 @@ func TestChangeOfOneValueChangesOneLineOfTheStateAsText(t *testing.T) {
 		require.Equal(t, want, lines(), "seed %d", seed)
 	}
 }
+
+func TestPythonKeyWithADateAndABoolHasAText(t *testing.T) {
+	readers, err := pythonKeyReaders("table[tuple[date,bool,date,bool]]")
+	require.NoError(t, err)
+	key := []byte("\x00\x00\x01\x00\x37\xb9\xdb\x01")
+	for i, want := range []string{"0001-01-01", "false", "9999-12-31", "true"} {
+		var text string
+		text, key, err = readers[i](key)
+		require.NoError(t, err)
+		require.Equal(t, want, text)
+	}
+	require.Empty(t, key)
+}
