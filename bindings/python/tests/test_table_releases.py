@@ -285,6 +285,6 @@ def test_every_known_bug_replaces_something_that_exists() -> None:
 @pytest.mark.parametrize("bug", BUGS)
 def test_generated_programs_with_tables_find_a_known_bug(bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(*BUGS[bug])
-    with pytest.raises((AssertionError, ValueError)):
+    with pytest.raises((AssertionError, ValueError, TypeError)):  # A wrong row may already fail the building of an index.
         for number in range(300):
             run_series(number, monkeypatch)
