@@ -87,7 +87,7 @@ class BareGroup:
     def propose(self, command: bytes) -> bytes:
         results = self._append(lambda replica: replica.apply(oarlock.Entry(1, 1, 1, command)))
         assert len(set(map(without_names, results)) - {DROPPED}) <= 1 or self.items is None
-        if self.items is not None:
+        if self.items is not None and set(results) != {DROPPED}:
             self.results[len(self.log) - 1] = without_names(max(results, key=len))
         return max(results, key=len)
 
