@@ -244,13 +244,17 @@ class Draft(pydantic.BaseModel):
     _edits: int = 0
     _views: int = 0
 
+    @oarlock.after_restore
+    def _keep_views(self) -> None:
+        """They do not depend on the state."""
+
 
 def cached() -> Any:
     @oarlock.replicated(atomic=True, local=["calls", "is_broken", "Draft._views"])
     class Cached:
         def __init__(self) -> None:
             self.draft: Draft = Draft()
-            self.calls: list[str] = []
+            self.calls: list[str] = ["created"]  # An undo would empty a list that starts empty.
             self.is_broken = False
 
         @oarlock.after_restore

@@ -21,6 +21,7 @@ from .._values._records import is_model
 from .._values._schema import ProgramMismatch
 from .._values._state import CLASSES, base_of
 from .._values._types import SCALARS, Type
+from ._derived_values import DerivedValues, names_used_after_restore
 
 _PRIVATE = "__pydantic_private__"
 
@@ -132,6 +133,8 @@ class FieldUndo:
         self._local = {t.cls: t.local for t in root.walk() if t.kind in ("object", "BaseModel")}
         self._leaves = set(SCALARS)  # The classes whose values have nothing to undo.
         self._steps: dict[type, list[_Step]] = {}
+        self._used_after_restore = names_used_after_restore(root)
+        self._derived: dict[type, DerivedValues] = {}
 
     def _has_attributes(self, cls: type) -> bool:
         if dataclasses.is_dataclass(cls) or is_model(cls) or issubclass(cls, (*self._local, *self._root.ordinary_classes)):
@@ -144,6 +147,8 @@ class FieldUndo:
         if self._has_attributes(cls):
             local = frozenset[str]().union(*(self._local.get(base, ()) for base in cls.__mro__))
             steps += [_attributes(cls, local | {_PRIVATE}), _private_attributes(local)] if local and is_model(cls) else [_attributes(cls, local)]
+            if derived := DerivedValues(cls, local, self._used_after_restore):
+                self._derived[cls] = derived
         if not steps:
             self._leaves.add(cls)
         self._steps[cls] = steps
@@ -172,12 +177,15 @@ class FieldUndo:
             present = step.contents_of(value)
             if len(present) != len(contents) or any(map(operator.is_not, present, contents)):
                 step.put_back(value, contents)
+        for _, value, _ in saved if self._derived else ():
+            if (derived := self._derived.get(type(value))) is not None:
+                derived.forget(value)
         try:
             rebuild_state(self._root, state)  # Even if nothing was put back: the command may have changed only a local attribute.
         except Exception as error:  # Later commands would use local attributes that are half built.
             raise ProgramMismatch(
-                f"an after_restore method in {self._root.where} has failed after a command was undone, as it would in a restore: "
-                f"correct that method ({type(error).__name__}: {text_of(error)})"
+                f"an after_restore method in {self._root.where} has failed after a command was undone: "
+                f"make it assign new values to the attributes that it rebuilds ({type(error).__name__}: {text_of(error)})"
             ) from error
 
 
@@ -187,10 +195,5 @@ field_undo: Callable[[Type], FieldUndo] = per_type(FieldUndo)
 def locals_without_rebuild(root: Type, declared: set[str]) -> list[str]:
     """Returns the local attributes that no ``after_restore`` method could set. ``declared`` has the entries of ``local``."""
     names = {entry.rpartition(".")[2] for entry in declared}  # A type also lists its loggers and locks.
-    found: set[str] = set()
-    pending = [root]
-    for t in pending:
-        if not t.has_fields or not marked_names(t.cls):  # A method can also set the attributes of inner objects.
-            found.update(f"{t.cls.__name__}.{name}" for name in t.local & names)
-            pending += t.inner
-    return sorted(found)
+    unused = names - names_used_after_restore(root)  # A method can also set the attributes of other objects.
+    return sorted({f"{t.cls.__name__}.{name}" for t in root.walk() if t.has_fields and not marked_names(t.cls) for name in t.local & unused})
