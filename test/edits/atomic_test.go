@@ -61,7 +61,7 @@ func (o *bankRollout) pay(p payment) error {
 	next, want, refusal := o.books.after(p)
 	got, err := bankCalls.Propose(o.t.Context(), o.Client(), p)
 	if !errors.Is(err, refusal) || !reflect.DeepEqual(got, want) {
-		return fmt.Errorf("%+v returns %+v and %w, not %+v and %v", p, got, err, want, refusal)
+		return fmt.Errorf("%+v returns %+v and %w, not %+v and %w", p, got, err, want, refusal)
 	}
 	if refusal == nil {
 		o.books = next

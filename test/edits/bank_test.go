@@ -32,11 +32,8 @@ type payment struct {
 	Owner            string
 }
 
-// A receipt has the accounts of the payment's owner, and the last of the richest accounts.
-type receipt struct {
-	Owned   []int
-	Richest int
-}
+// A receipt has the accounts of the payment's owner, and all accounts from the richest to the poorest.
+type receipt struct{ Owned, Ranking []int }
 
 const overdraftMax = 5
 
@@ -57,8 +54,7 @@ func (b *bank) pay(_ oarlock.Entry, p payment) (r receipt, _ error) {
 	payee, _ := b.Accounts.Get(p.To)
 	b.Accounts.Put(p.To, account{p.Owner, payee.Balance + p.Amount})
 	for _, id := range byBalance.Of(&b.Accounts).Backward().All() {
-		r.Richest = id
-		break
+		r.Ranking = append(r.Ranking, id)
 	}
 	r.Owned = slices.Collect(byOwner.Find(&b.Accounts, p.Owner))
 	return r, nil
@@ -82,15 +78,14 @@ func (b books) after(p payment) (next books, r receipt, err error) {
 		delete(next.Accounts, p.From)
 	}
 	next.Accounts[p.To] = account{p.Owner, next.Accounts[p.To].Balance + p.Amount}
-	r.Richest = p.To
-	for _, id := range slices.Sorted(maps.Keys(next.Accounts)) {
+	r.Ranking = slices.Sorted(maps.Keys(next.Accounts))
+	for _, id := range r.Ranking {
 		if next.Accounts[id].Owner == p.Owner {
 			r.Owned = append(r.Owned, id)
 		}
-		if next.Accounts[id].Balance >= next.Accounts[r.Richest].Balance {
-			r.Richest = id
-		}
 	}
+	slices.SortStableFunc(r.Ranking, func(a, b int) int { return next.Accounts[a].Balance - next.Accounts[b].Balance })
+	slices.Reverse(r.Ranking)
 	return next, r, nil
 }
 
