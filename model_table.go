@@ -40,10 +40,10 @@ func (t *Table[K, V]) Clear() { (*typed.Table[K, V])(t).Clear() }
 func (t *Table[K, V]) Active() bool { return (*typed.Table[K, V])(t).Active() }
 
 // All yields the rows in key order, as they were when the loop began. The loop may change the table.
-func (t *Table[K, V]) All() iter.Seq2[K, V] { return t.whole().All() }
+func (t *Table[K, V]) All() iter.Seq2[K, V] { return (*typed.Table[K, V])(t).Scan(nil) }
 
 // From is like All, but skips the rows whose keys are less than first.
-func (t *Table[K, V]) From(first K) iter.Seq2[K, V] { return t.whole().From(first) }
+func (t *Table[K, V]) From(first K) iter.Seq2[K, V] { return (*typed.Table[K, V])(t).Scan(&first) }
 
 // Prefix selects the rows whose keys have the same first fields as key. See Range.Prefix.
 func (t *Table[K, V]) Prefix(key K, fields int) Range[K, V] { return t.whole().Prefix(key, fields) }

@@ -27,6 +27,15 @@ func (l *entryList) endEntry(start int) {
 	var head [16]byte
 	copy(head[:], l.space[start:])
 	l.refs = append(l.refs, entryRef{binary.BigEndian.Uint64(head[:8]), binary.BigEndian.Uint64(head[8:]), start, len(l.space)})
+	l.space, l.refs = doubledIfAlmostFull(l.space), doubledIfAlmostFull(l.refs)
+}
+
+// doubledIfAlmostFull forestalls append, which grows a large slice in small steps, and so copies it five times.
+func doubledIfAlmostFull[T any](s []T) []T {
+	if cap(s)-len(s) < len(s)/16 {
+		return slices.Grow(s, len(s))
+	}
+	return s
 }
 
 func (l *entryList) entry(ref entryRef) []byte { return l.space[ref.start:ref.end] }

@@ -60,7 +60,7 @@ func (r Range[K, V]) Backward() Range[K, V] {
 func (r Range[K, V]) Find(key K) iter.Seq[V] {
 	r.prefix = r.appendKey(nil, reflect.ValueOf(&key).Elem())
 	return func(yield func(V) bool) {
-		r.Scan(nil)(func(_ K, value V) bool { return yield(value) })
+		r.each(nil, func(_ K, value V) bool { return yield(value) })
 	}
 }
 
@@ -87,15 +87,22 @@ func isBefore(key, end []byte) bool { return end == nil || bytes.Compare(key, en
 
 // Scan yields the range from a key on, or all of it if first is nil.
 func (r Range[K, V]) Scan(first *K) iter.Seq2[K, V] {
-	return func(yield func(K, V) bool) {
-		t, span := r.table, r.span(first)
-		switch {
-		case t == nil || t.count == 0 || !isBefore(span.From, span.To):
-		case r.indexer == nil:
-			yieldRows(t, span, yield)
-		default:
-			yieldEntries(t, t.entriesOf(r.indexer, span), yield)
-		}
+	return func(yield func(K, V) bool) { r.each(first, yield) }
+}
+
+// Scan is Range().Scan, but small enough to be inlined, which saves each loop an allocation.
+func (t *Table[K, V]) Scan(first *K) iter.Seq2[K, V] {
+	return func(yield func(K, V) bool) { t.Range().each(first, yield) }
+}
+
+func (r Range[K, V]) each(first *K, yield func(K, V) bool) {
+	t, span := r.table, r.span(first)
+	switch {
+	case t == nil || t.count == 0 || !isBefore(span.From, span.To):
+	case r.indexer == nil:
+		yieldRows(t, span, yield)
+	default:
+		yieldEntries(t, t.entriesOf(r.indexer, span), yield)
 	}
 }
 
