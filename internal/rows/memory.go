@@ -58,8 +58,6 @@ func (t *memoryTree) unshared() *btree.BTreeG[entry] {
 	return t.entries
 }
 
-func (t *memoryTree) Scan(from []byte) iter.Seq2[[]byte, []byte] { return t.Range(Span{From: from}) }
-
 func (t *memoryTree) Range(span Span) iter.Seq2[[]byte, []byte] {
 	return func(yield func(key, row []byte) bool) {
 		entries := t.entries

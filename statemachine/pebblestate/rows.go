@@ -138,8 +138,6 @@ func (t *rowTree) Delete(key []byte) {
 	t.store.db.gaps.afterDelete(t.lastKey)
 }
 
-func (t *rowTree) Scan(from []byte) iter.Seq2[[]byte, []byte] { return t.Range(rows.Span{From: from}) }
-
 func (t *rowTree) Range(span rows.Span) iter.Seq2[[]byte, []byte] {
 	return func(yield func(key, row []byte) bool) {
 		t.store.mustUse(func() error { return t.scan(span, yield) })
