@@ -31,6 +31,10 @@ type earlyWriteCheck struct {
 	quietUntil time.Duration // keeps a stream of refused commands from causing a stream of checks
 }
 
+func (e *earlyWriteCheck) awaitsTable() bool {
+	return e.enabled && len(e.r.applier.InactiveTables()) > 0
+}
+
 // writes returns the early writes on which the current state depends.
 func (e *earlyWriteCheck) writes() apply.EarlyWrites {
 	if !e.enabled {
@@ -58,7 +62,9 @@ func (e *earlyWriteCheck) hasDiffered() bool {
 // withholds reports whether a state with the given writes may be wrong, so that the build is not accepted and its hash not
 // stored. The previous program would otherwise be compared with that state, and be blamed for the difference.
 func (e *earlyWriteCheck) withholds(writes apply.EarlyWrites) bool {
-	return e.enabled && (e.isSuspect || writes.Last > e.harmless || e.doubted(writes) != 0)
+	isUnchecked := writes.Last > e.harmless
+	mayBeWrong := e.isSuspect || isUnchecked || e.doubted(writes) != 0
+	return e.enabled && mayBeWrong
 }
 
 // applyLimit ends an apply job where the replay ends, so that no later write is taken for a replayed one.
@@ -80,14 +86,16 @@ func (e *earlyWriteCheck) turn(now time.Duration) {
 	if !e.enabled {
 		return
 	}
-	writes, awaitsTable := e.writes(), len(r.applier.InactiveTables()) > 0
+	writes, awaitsTable := e.writes(), e.awaitsTable()
 	if !awaitsTable {
 		e.isSuspect = false
 	}
 	if !writes.Exist() {
 		e.end()
 	}
-	if writes.Exist() || awaitsTable && r.applier.Rules().Finalized() && e.hasCaughtUp() {
+	// A new group, and a replay from before an activation, have inactive tables too. They need no record.
+	isInRollout := awaitsTable && r.applier.Rules().Finalized() && e.hasCaughtUp()
+	if writes.Exist() || isInRollout {
 		e.recordFirstStart()
 	}
 	if e.withholds(writes) {
@@ -137,7 +145,7 @@ func (e *earlyWriteCheck) isPending() bool {
 // mayPrecedeActivation reports whether a check runs for which a new table may be waiting. After the last member wait of a
 // rollout, callers expect the new commands to work.
 func (e *earlyWriteCheck) mayPrecedeActivation() bool {
-	if !e.enabled || len(e.r.applier.InactiveTables()) == 0 {
+	if !e.awaitsTable() {
 		return false
 	}
 	isRunning := func(own *ownCheck) bool { return own.request.Action != "" && own.jobs > 0 }
@@ -169,7 +177,7 @@ func (e *earlyWriteCheck) addToReport(report *wire.CheckReport, o apply.Observat
 
 // confirm records the proof for the early writes up to an entry.
 func (e *earlyWriteCheck) confirm(index raft.Index) {
-	if !e.enabled || len(e.r.applier.InactiveTables()) == 0 {
+	if !e.awaitsTable() {
 		return
 	}
 	e.recordFirstStart() // The proof belongs to this build.
@@ -181,8 +189,12 @@ func (e *earlyWriteCheck) confirm(index raft.Index) {
 // conclude draws the conclusions from the reports of a check. The leader may publish further reports of the same check later.
 func (e *earlyWriteCheck) conclude(check *wire.CheckRequest, own *ownCheck) {
 	r := e.r
-	isOutdated := own.report.EarlyWrite != e.writes().First && own.report.EarlyWrite != 0
-	if !e.enabled || !check.Hash || own.report.HashDeferred || isOutdated || len(r.applier.InactiveTables()) == 0 {
+	if !e.awaitsTable() {
+		return
+	}
+	lacksHash := !check.Hash || own.report.HashDeferred
+	describesReplacedState := own.report.EarlyWrite != 0 && own.report.EarlyWrite != e.writes().First
+	if lacksHash || describesReplacedState {
 		return
 	}
 	reports, isComplete := e.completeReports(check.Reports, own), len(compare.Unchecked(check, own.membership)) == 0
@@ -210,7 +222,8 @@ func (e *earlyWriteCheck) conclude(check *wire.CheckRequest, own *ownCheck) {
 	}
 	// A member that is down must not keep member wait from passing for the others.
 	hasWaited := e.awaited != 0 && r.now-e.askedAt >= peerWaitTimeouts*r.timeoutMax()+4*r.hashes.cost
-	if own.report.EarlyWrite != 0 && (isComplete || hasWaited || verdict == compare.EarlyDiffers) {
+	isFinal := isComplete || hasWaited || verdict == compare.EarlyDiffers
+	if own.report.EarlyWrite != 0 && isFinal {
 		e.finishCheck(check.Index)
 	}
 }
@@ -276,8 +289,9 @@ func (e *earlyWriteCheck) reportDetachedSnapshot(index raft.Index) {
 // noteRequiredSnapshot records that the previous program can no longer execute the refused commands on this server.
 func (e *earlyWriteCheck) noteRequiredSnapshot(index raft.Index) {
 	writes := e.writes()
+	isInSnapshot := writes.Exist() && writes.First <= index
 	wasNeverChecked := writes.First > e.harmless
-	if writes.Exist() && writes.First <= index && (wasNeverChecked || e.isInDoubt()) {
+	if isInSnapshot && (wasNeverChecked || e.isInDoubt()) {
 		e.r.replay.changeFindings(func(f *wire.ReplayRecord) { f.LostWrites = true })
 	}
 }

@@ -34,7 +34,11 @@ func (d Dir) PossibleBackups() (paths []string, err error) {
 			continue
 		}
 		isOpen := slices.ContainsFunc(open, func(other os.FileInfo) bool { return os.SameFile(info, other) })
-		if known && !isOpen || !known && strings.Contains(entry.Name(), "backup") {
+		isSafeToOpen := !isOpen
+		if !known {
+			isSafeToOpen = strings.Contains(entry.Name(), "backup")
+		}
+		if isSafeToOpen {
 			paths = append(paths, d.Path(entry.Name()))
 		}
 	}

@@ -48,6 +48,9 @@ func JudgeEarlyWrites(own *wire.CheckReport, reports []wire.CheckReport) EarlyVe
 func Unchecked(check *wire.CheckRequest, m raft.Membership) []raft.Member {
 	return slices.DeleteFunc(slices.Clone(m.Members()), func(member raft.Member) bool {
 		report := ReportOf(check.Reports, ReplicaOf(member))
-		return check.Hash && report != nil && !report.Retry && !report.HashDeferred
+		if !check.Hash || report == nil {
+			return false
+		}
+		return !report.Retry && !report.HashDeferred
 	})
 }
