@@ -37,7 +37,9 @@ oar_status oar_server_open_node(const oar_node_options *node, const oar_server_o
     OAR_TRY(oar_struct_copy_in(&n, sizeof n, node, "oar_node_options", OAR_SIZE_BEFORE(oar_node_options, name)));
     OAR_TRY(check_node_options(&n));
     n.settings = OAR_FOR_GO(n.settings, n.setting_count);
-    n.tags = OAR_FOR_GO(n.tags, n.tag_count);
+    /* NULL keeps the stored tags, so an empty array, which removes them, needs a pointer that Go accepts. */
+    static const char *const no_tags[1] = {NULL};
+    if (n.tags != NULL && n.tag_count == 0) n.tags = no_tags;
     OAR_TRY(oar_server_copy_options(&o, options));
     oar_status status = oar_server_object_new(&o, &s);
     if (status == OAR_OK) status = OAR_GO(oargo_server_open_node(&n, s, &o, &s->go));

@@ -76,8 +76,8 @@ func oargo_server_open_node(
 	if n.tags != nil {
 		member.Tags = make(map[string]string)
 	}
-	for _, tag := range stringsFromC(n.tags, n.tag_count) {
-		key, value, _ := strings.Cut(tag, "=")
+	for _, tag := range unsafe.Slice(n.tags, n.tag_count) { // The C half has replaced the pointer of an empty array.
+		key, value, _ := strings.Cut(C.GoString(tag), "=")
 		if _, repeated := member.Tags[key]; repeated {
 			return fail(fmt.Errorf("oar_node_options.tags has the key %q twice", key), C.OAR_ERR_ARGUMENT)
 		}
