@@ -119,8 +119,10 @@ class DerivedValues:
             value = getattr(instance, name, None)
             if isinstance(value, _CONTAINERS):
                 value.clear()
-            elif type(value) in (int, float):
-                _set_local(instance, name, type(value)())
+            elif type(value) is int:
+                _set_local(instance, name, 0)
+            elif type(value) is float:
+                _set_local(instance, name, 0.0)
 
 
 def _set_local(instance: Any, name: str, value: object) -> None:
