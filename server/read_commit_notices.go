@@ -51,7 +51,12 @@ func (r *replica) wantsCommits() bool { return r.applier.Waiting().Any() || r.fe
 // request asks the leader for notices while a caller on this follower waits for a commit.
 func (c *commitNotices) request(now time.Duration) {
 	r := c.r
-	if r.leader == 0 || r.commit+1 >= r.tail.Next || !r.wantsCommits() && !r.reads.waitsAboveCommit() {
+	hasUncommitted := r.commit+1 < r.tail.Next
+	if r.leader == 0 || !hasUncommitted {
+		return
+	}
+	callerWaits := r.wantsCommits() || r.reads.waitsAboveCommit()
+	if !callerWaits {
 		return
 	}
 	if c.askedTerm == r.term && now < c.askedAt+commitRequestInterval {

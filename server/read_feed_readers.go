@@ -25,7 +25,11 @@ type feedReaders struct {
 // wake wakes the readers if their entry is executed, or if the replica can no longer serve them. It runs after each turn.
 func (f *feedReaders) wake() {
 	r := f.r
-	if f.changed != nil && (r.applier.Applied() >= f.next || f.refusal() != nil || r.waiting.refusal(r.now) != nil) {
+	if f.changed == nil {
+		return
+	}
+	isExecuted := r.applier.Applied() >= f.next
+	if isExecuted || f.refusal() != nil || r.waiting.refusal(r.now) != nil {
 		close(f.changed)
 		f.changed, f.expectedUntil = nil, r.now+commitRequestInterval
 	}

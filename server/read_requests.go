@@ -85,7 +85,8 @@ func (p *pendingReads) checkLease(now time.Duration, lease *cachedLease) (raft.I
 // need the following round, so they need not wake the group. A heartbeat response or the next heartbeat causes a turn.
 // The result is false while rounds overlap.
 func (p *pendingReads) awaitsQuorum() bool {
-	return p.r.role == raft.RoleLeader && p.r.stopErr == nil && len(p.unconfirmed) > 0 && !p.r.node.OverlapsReadRounds()
+	leads := p.r.role == raft.RoleLeader && p.r.stopErr == nil
+	return leads && len(p.unconfirmed) > 0 && !p.r.node.OverlapsReadRounds()
 }
 
 // waitsAboveCommit reports whether a read waits for an entry that this server does not know to be committed. This can

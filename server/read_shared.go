@@ -48,7 +48,8 @@ func (b *inbox) joinSharedRead() (_ *sharedRead, wake bool, err error) {
 
 // canShareRead reports whether a query is valid and linearizable, and may run on its caller's goroutine.
 func (g *group) canShareRead(q []byte, consistency []Consistency) bool {
-	linearizable := len(consistency) == 0 || len(consistency) == 1 && consistency[0] == Consistency{}
+	namesDefault := len(consistency) == 1 && consistency[0] == Consistency{}
+	linearizable := len(consistency) == 0 || namesDefault
 	return linearizable && g.replica.applier.ConcurrentQueries() && len(q) <= g.s.options.CommandBytesMax
 }
 

@@ -91,7 +91,8 @@ func (t *queryTrials) turn(now time.Duration) {
 		}
 	default:
 		for _, m := range r.membership.Members() {
-			if m.ID != r.shared.identity.Server && (b.runner == 0 || b.runner == m.ID) {
+			mayRunTrial := b.runner == 0 || b.runner == m.ID
+			if m.ID != r.shared.identity.Server && mayRunTrial {
 				r.sendNotice(m, topicTrial, trialNotice{Step: trialAsk, ID: b.id, Index: r.applier.Applied()})
 			}
 		}
@@ -106,7 +107,9 @@ func (t *queryTrials) findBlocked(now time.Duration) {
 	r := t.r
 	h, hangs := r.node.Hung()
 	switch q := r.reads.runningQuery(); {
-	case !hangs || q == nil || q.inProcess || r.hang.followsLeadership(r.hang.step()):
+	case !hangs || q == nil: // No query is blocked.
+		t.blocked = nil
+	case q.inProcess || r.hang.followsLeadership(r.hang.step()):
 		t.blocked = nil
 	case t.blocked == nil || t.blocked.query != q:
 		t.blocked = &blockedQuery{
@@ -157,7 +160,9 @@ func (t *queryTrials) acceptOffer(now time.Duration, m *raft.Message, n trialNot
 	r, b := t.r, t.blocked
 	isFollower := r.leader != 0 && m.From != r.leader
 	mayUseLeader := b.query.leaderOnly && now >= b.since+stuckTimeouts*r.group.ElectionTimeoutMax
-	if b.runner == 0 && (isFollower || mayUseLeader) {
+	isSuitable := isFollower || mayUseLeader
+	// The runner is chosen only once. Otherwise a query that is slow everywhere would block one server after another.
+	if b.runner == 0 && isSuitable {
 		b.runner, b.runnerRun = m.From, m.FromRun
 		b.beganAt, b.refuseAt = now, raft.Never
 	}
@@ -172,7 +177,10 @@ func (t *queryTrials) acceptOffer(now time.Duration, m *raft.Message, n trialNot
 func (t *queryTrials) serve(now time.Duration, m *raft.Message, n trialNotice) {
 	r, known := t.r, t.latest[m.From]
 	_, hangs := r.node.Hung()
-	canRun := !hangs && !r.witness.on && r.lag.err == nil && r.quarantine.refusal == nil && r.applied >= n.Index
+	servesReads := !r.witness.on && r.lag.err == nil && r.quarantine.refusal == nil
+	// On an older state, the query might return quickly although it is slow on the state that the asking server has.
+	hasCaughtUp := r.applied >= n.Index
+	canRun := !hangs && servesReads && hasCaughtUp
 	switch {
 	case known != nil && known.id == n.ID && !known.refused.Load():
 		if known.returned.Load() {

@@ -38,7 +38,8 @@ func (r *replica) performActions(a *raft.Actions) {
 	for i := range a.Fills {
 		r.startFillJob(a.Fills[i])
 	}
-	moved, left := r.commit != a.Commit, was == raft.RoleLeader && r.role != was
+	commitMoved := r.commit != a.Commit
+	steppedDown := was == raft.RoleLeader && r.role != was
 	r.commit = a.Commit
 	if len(a.Reads) > 0 {
 		r.reads.resolve(a.Reads)
@@ -52,12 +53,13 @@ func (r *replica) performActions(a *raft.Actions) {
 		r.lastBackup.sendAgain()
 		r.emitEvent(Event{Kind: EventMembership, Index: a.Membership.Index})
 	}
-	membershipChanged := a.Membership != nil || moved && len(r.memberships) > 1
+	mayHaveCommittedMembership := commitMoved && len(r.memberships) > 1
+	membershipChanged := a.Membership != nil || mayHaveCommittedMembership
 	if membershipChanged {
 		r.updateMemberships(a.Membership != nil)
 		r.work.Members = r.peerAddresses()
 	}
-	if membershipChanged || left {
+	if membershipChanged || steppedDown {
 		r.reportRemoval()
 	}
 }

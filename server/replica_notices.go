@@ -82,7 +82,13 @@ func newNotice(group raft.GroupID, from raft.ServerID, to raft.Member, topic not
 
 // handleNotice passes a notice to the handler of its topic.
 func (r *replica) handleNotice(m *raft.Message) {
-	if len(m.Notice) == 0 || m.To != r.shared.identity.Server || m.Group != r.group.ID || !r.contradicted.admitNotice(m) {
+	// The Node never sees a notice, so the recipient is checked here. Otherwise a misdirected notice could make this replica
+	// compare the state hashes of two groups.
+	isForThisReplica := m.To == r.shared.identity.Server && m.Group == r.group.ID
+	if len(m.Notice) == 0 || !isForThisReplica {
+		return
+	}
+	if !r.contradicted.admitNotice(m) {
 		return
 	}
 	if handle := replicaNotices[topicOf(m)]; handle != nil {

@@ -74,7 +74,9 @@ func (q *quietMode) beginTurn(now time.Duration, in *inputs) {
 	for _, c := range contacts {
 		q.noteContact(c)
 	}
-	if !table.Active() || r.role == raft.RoleLeader && len(in.proposals)+len(in.adminRequests) > 0 {
+	// A server that is left with one group sends no beats, so that group needs its heartbeats and timers again.
+	leaderHasRequests := r.role == raft.RoleLeader && len(in.proposals)+len(in.adminRequests) > 0
+	if !table.Active() || leaderHasRequests {
 		r.node.Wake(now)
 	}
 }
@@ -102,7 +104,7 @@ func (q *quietMode) pace(now time.Duration, in *inputs) {
 		r.node.HoldCampaign(true)
 	case !q.hasLinks():
 		q.releaseSlot()
-	case r.node.Quiet() && (q.called || r.node.Restless()):
+	case q.wantsWakeSlot():
 		if q.acquireSlot(now, slotWake, q.slotClass(in, links.ClassNormal)) {
 			r.node.Wake(now)
 		}
@@ -124,6 +126,14 @@ func (q *quietMode) pace(now time.Duration, in *inputs) {
 		q.retrying, q.askedWithRecord = q.retrying || granted, r.node.HasSavedBootstrap()
 		r.node.HoldCampaign(!granted)
 	}
+}
+
+// wantsWakeSlot reports whether the replica is quiet, and must wake for a follower or for background work.
+func (q *quietMode) wantsWakeSlot() bool {
+	if !q.r.node.Quiet() {
+		return false
+	}
+	return q.called || q.r.node.Restless()
 }
 
 func (q *quietMode) campaignClass(in *inputs) links.Class {
@@ -169,9 +179,7 @@ func (q *quietMode) endTurn(now time.Duration, in *inputs) {
 		q.seat.SetMembers(r.membership.Members())
 	}
 	q.seat.SetInflight(q.inflight)
-	// A follower that is awake does not ask its parts, because Wake would change nothing.
-	leads := r.role == raft.RoleLeader
-	if q.hasLinks() && (leads || r.node.Quiet()) && (leads && len(in.proposals) > 0 || r.hasOpenWork()) {
+	if q.hasLinks() && q.mustBeAwake(in) {
 		r.node.Wake(now)
 	}
 	q.claim = r.identity.encoded
@@ -193,9 +201,21 @@ func (q *quietMode) endTurn(now time.Duration, in *inputs) {
 		}
 	}
 	q.retrying = q.retrying && r.leader == 0
-	if q.slot > slotAwaited && now >= q.slotUntil || q.slot == slotCampaign && !r.node.Campaigning() {
+	slotExpired := q.slot > slotAwaited && now >= q.slotUntil
+	campaignEnded := q.slot == slotCampaign && !r.node.Campaigning()
+	if slotExpired || campaignEnded {
 		q.releaseSlot()
 	}
+}
+
+// mustBeAwake reports whether the replica has work that wakes it, or that keeps it from going quiet as a leader.
+func (q *quietMode) mustBeAwake(in *inputs) bool {
+	r := q.r
+	if r.role == raft.RoleLeader {
+		return len(in.proposals) > 0 || r.hasOpenWork()
+	}
+	// A follower that is awake does not ask its parts, because Wake would change nothing.
+	return r.node.Quiet() && r.hasOpenWork()
 }
 
 // isAbsent reports whether this leader is quiet and its link to the member m is down.

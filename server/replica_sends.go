@@ -24,7 +24,9 @@ func (r *replica) send(m *raft.Message) {
 	}
 	// Followers that are up to date receive the same range in the same turn, so their messages share the slice.
 	if last := len(r.work.Sends) - 1; last >= 0 {
-		if l := &r.work.Sends[last]; l.Type == m.Type && l.First == m.First && l.Next == m.Next && len(l.Blocks) > 0 {
+		previous := &r.work.Sends[last]
+		isSameRange := previous.Type == m.Type && previous.First == m.First && previous.Next == m.Next
+		if isSameRange && len(previous.Blocks) > 0 {
 			r.work.Sends = append(r.work.Sends, *m)
 			r.work.Sends[last+1].Blocks = r.work.Sends[last].Blocks
 			return

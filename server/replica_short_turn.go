@@ -63,8 +63,12 @@ func (r *replica) mayShorten(now time.Duration, in *inputs) bool {
 		return false // Quiet groups, lazy inputs and the catalog gate rely on all steps of each turn.
 	case s.streak <= len(r.membership.Voters)+len(r.membership.Learners):
 		return false // A single round of heartbeats would save less than the additional full turn costs.
+	case now >= s.fullAt || s.count >= shortTurnsMax:
+		return false // Steady reads would postpone the background work for ever.
+	case !in.hasOnlyReads():
+		return false // Nobody would handle a command or an admin request.
 	}
-	return now < s.fullAt && s.count < shortTurnsMax && in.hasOnlyReads() && now < r.node.Deadline()
+	return now < r.node.Deadline() // A short turn fires none of the Node's timers.
 }
 
 // hasOnlyReads reports whether there are inputs, and all of them are reads or the messages and jobs that serve reads.

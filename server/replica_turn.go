@@ -133,7 +133,15 @@ func (r *replica) reportPeerUpdates(now time.Duration, in *inputs) {
 
 // stepMessage handles a message from a peer, unless that peer has another history or application.
 func (r *replica) stepMessage(now time.Duration, m *raft.Message) {
-	if r.stopErr != nil || !r.identity.admitMessage(now, m) || r.gate.barred && m.Type == raft.MessageTransferRequest {
+	if r.stopErr != nil {
+		return
+	}
+	if !r.identity.admitMessage(now, m) {
+		return
+	}
+	// A transfer request starts an election at once. But until this server has read the catalog, it must not lead a shard,
+	// which a recovery may have replaced (design/shards.md#absences).
+	if r.gate.barred && m.Type == raft.MessageTransferRequest {
 		return
 	}
 	switch {
@@ -165,11 +173,23 @@ func (r *replica) stepRaftMessage(now time.Duration, m *raft.Message) {
 	if m.Type == raft.MessageAppendRequest && len(m.Blocks) > 0 && !r.admitAppend(m) {
 		return
 	}
-	if m.WantSnapshot && (m.Type != raft.MessageAppendResponse && !r.snapshots.onDemand() || m.PrevIndex >= r.snapshots.newestIndex) {
+	if m.WantSnapshot && r.needsNewSnapshot(m) {
 		r.snapshots.requestForFollower(now)
 	}
 	if m.Type == raft.MessageHeartbeatRequest {
 		r.waiting.noteHeartbeat(now, m)
 	}
 	r.node.Step(now, m)
+}
+
+// needsNewSnapshot reports whether the existing snapshot may be useless to the follower that has set m.WantSnapshot.
+func (r *replica) needsNewSnapshot(m *raft.Message) bool {
+	// A follower that cannot restore its own snapshot asks in its heartbeat responses, and ours may be older than the one
+	// that it has lost. With snapshots on demand, raft.Node.SnapshotDemand reports that need instead.
+	asksInHeartbeat := m.Type != raft.MessageAppendResponse
+	if asksInHeartbeat && !r.snapshots.onDemand() {
+		return true
+	}
+	// A rejection names the snapshot that the follower could not fetch. If a newer one exists, the Node offers that.
+	return m.PrevIndex >= r.snapshots.newestIndex
 }

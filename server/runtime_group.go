@@ -216,14 +216,22 @@ func (g *group) returnJob(j job) {
 // the job has suspended or woken queries that wait for a change.
 func needsWake(j job) bool {
 	q, ok := j.(*queryJob)
-	return !ok || q.hasFailure() || q.parked || q.wakes > 0
+	if !ok {
+		return true
+	}
+	touchedWaitingQueries := q.parked || q.wakes > 0
+	return q.hasFailure() || touchedWaitingQueries
 }
 
 // returnsToReplica reports whether the replica must see a finished job. A successful stale read is not returned. Such
 // reads would accumulate in the inbox of a group that has no turns, for example on a removed server.
 func returnsToReplica(j job) bool {
 	q, ok := j.(*queryJob)
-	return !ok || q.hasFailure() || q.allQueries != nil || q.wakes > 0
+	if !ok {
+		return true
+	}
+	isStaleRead := q.allQueries == nil && q.wakes == 0
+	return q.hasFailure() || !isStaleRead
 }
 
 // handleStop closes the inbox and the job queues of a replica that has stopped.

@@ -168,7 +168,8 @@ func (s *Server) updateTransportPeers() {
 		return cmp.Or(cmp.Compare(a.ID, b.ID), bytes.Compare(a.Store[:], b.Store[:]), cmp.Compare(a.Address, b.Address))
 	})
 	peers = slices.DeleteFunc(peers, func(m raft.Member) bool {
-		return m.ID == s.shared.identity.Server && (m.Store.IsZero() || m.Store == s.shared.identity.Store)
+		mayBeOwnStore := m.Store.IsZero() || m.Store == s.shared.identity.Store
+		return m.ID == s.shared.identity.Server && mayBeOwnStore
 	})
 	if !slices.Equal(peers, s.peers) {
 		s.peers = peers

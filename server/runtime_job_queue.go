@@ -137,7 +137,11 @@ func (l *jobQueue) runJobs(jobs []job, held *slots) (turn, finished bool) {
 				return turn, false
 			}
 		}
-		if isQuery(j) && l.queryTimeLeft <= 0 || !l.runJob(j) {
+		sliceEnded := isQuery(j) && l.queryTimeLeft <= 0
+		if !sliceEnded {
+			sliceEnded = !l.runJob(j)
+		}
+		if sliceEnded {
 			l.postponeQueries(jobs[i:])
 			return true, true
 		}
@@ -152,7 +156,9 @@ func (l *jobQueue) runJobs(jobs []job, held *slots) (turn, finished bool) {
 		if returnsToReplica(j) {
 			l.g.inbox.addFinishedJob(j)
 		}
-		turn = turn || needsWake(j) && !l.g.canWait(lazy)
+		if !turn {
+			turn = needsWake(j) && !l.g.canWait(lazy)
+		}
 		jobs[i] = nil
 	}
 	return turn, true

@@ -56,22 +56,35 @@ func (r *replica) inputsThatMayWait(at time.Duration) (kinds uint32, settled raf
 	}
 	switch {
 	case r.role != raft.RoleLeader || at > r.now+r.node.HeartbeatGapMax() || r.quiet.bonded:
+		// Only the heartbeats of a leader that is awake guarantee another turn soon.
 	case len(r.changes.requests)+len(r.transfers.running)+len(r.transfers.awaitingSuccessor)+len(r.reads.unconfirmed) > 0:
-	case r.commit+1 == r.tail.Next:
+		// Any response of a follower may let one of these calls continue.
+	case r.commit+1 == r.tail.Next: // The whole log is committed.
 		settled = r.commit
 		if dispatched && r.isOnlyExecuting() {
 			kinds |= lazyAnswered
 		}
-	case dispatched && r.commit < r.tail.SavedEnd && len(r.saves.heldSends) == 0 && r.node.AwaitsAcknowledgement():
+	case dispatched && r.awaitsOnlyAcknowledgement():
 		kinds |= lazyUntilAck
 	}
 	return kinds, settled
 }
 
+// awaitsOnlyAcknowledgement reports whether this leader can do nothing with a finished save until a follower acknowledges.
+func (r *replica) awaitsOnlyAcknowledgement() bool {
+	hasSavedCommitted := r.commit < r.tail.SavedEnd
+	messagesAwaitSave := len(r.saves.heldSends) > 0
+	return hasSavedCommitted && !messagesAwaitSave && r.node.AwaitsAcknowledgement()
+}
+
 // isOnlyExecuting reports whether this leader can postpone handling its finished apply jobs, because no call depends on them.
 func (r *replica) isOnlyExecuting() bool {
-	return !r.Holds() && !r.wantsCommits() && !r.snapshots.isWanted() && r.upgrades.isCaughtUpLeader() &&
-		len(r.reads.confirmed)+len(r.admission.waiting)+len(r.admission.checking)+len(r.upgrades.leader.requests) == 0
+	// Held proposals, waiting queries, readers of the feed and a wanted snapshot may all wait for these entries.
+	if r.Holds() || r.wantsCommits() || r.snapshots.isWanted() {
+		return false
+	}
+	waitingCalls := len(r.reads.confirmed) + len(r.admission.waiting) + len(r.admission.checking) + len(r.upgrades.leader.requests)
+	return r.upgrades.isCaughtUpLeader() && waitingCalls == 0
 }
 
 // lazyKinds returns the bits of lazyInputs.kinds that allow a finished job to wait for a later turn. Call it before
@@ -80,7 +93,9 @@ func lazyKinds(j job) uint32 {
 	switch j := j.(type) {
 	case *applyJob:
 		b := &j.batch
-		if j.err == nil && !j.hasTimer && !b.Superseded && j.bytes <= smallBatchBytes && len(b.Waiters) == int(b.To-b.From) {
+		hasNewsForReplica := j.err != nil || j.hasTimer || b.Superseded
+		answersEveryEntry := len(b.Waiters) == int(b.To-b.From)
+		if !hasNewsForReplica && answersEveryEntry && j.bytes <= smallBatchBytes {
 			return lazyApplies | lazyAnswered
 		}
 		return lazyApplies
@@ -99,7 +114,8 @@ func (g *group) canWait(kinds uint32) bool {
 
 // isAcknowledgement reports whether a message may be a follower's acknowledgement that arrives after the commit.
 func isAcknowledgement(m *raft.Message) bool {
-	return m.Type == raft.MessageAppendResponse && !m.Reject && !m.WantSnapshot && m.Match != 0
+	needsReaction := m.Reject || m.WantSnapshot
+	return m.Type == raft.MessageAppendResponse && !needsReaction && m.Match != 0
 }
 
 // messageCanWait reports whether a message that is already in the inbox needs no turn of its own.

@@ -50,7 +50,8 @@ func (s *Server) flushSends() {
 func (q *sendQueue) flush(t transport.Transport, now bool) {
 	q.mu.Lock()
 	q.turns++
-	due := len(q.messages) > 0 && (now || q.turns >= queuedTurnsMax || len(q.messages) >= queuedSendsMax)
+	mayWait := !now && q.turns < queuedTurnsMax && len(q.messages) < queuedSendsMax
+	due := len(q.messages) > 0 && !mayWait
 	q.mu.Unlock()
 	if !due {
 		return

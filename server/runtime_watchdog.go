@@ -225,6 +225,6 @@ func publicMethod(function string) (string, bool) {
 	name := path.Base(strings.NewReplacer("(*", "", ")", "", "[...]", "").Replace(function))
 	parts := strings.Split(name, ".")
 	exported := func(s string) bool { return s != "" && 'A' <= s[0] && s[0] <= 'Z' }
-	return name, len(parts) == 3 && exported(parts[1]) && exported(parts[2]) &&
-		slices.Contains([]string{"oarlock", "server", "client", "config", "slim"}, parts[0])
+	isExportedMethod := len(parts) == 3 && exported(parts[1]) && exported(parts[2])
+	return name, isExportedMethod && slices.Contains([]string{"oarlock", "server", "client", "config", "slim"}, parts[0])
 }

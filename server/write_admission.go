@@ -60,7 +60,9 @@ func (a *admission) takeProposals(now time.Duration, in *inputs) {
 	r.quarantine.refuseProposals(in)
 	r.refuseProposalsWithoutState(in)
 	blocked := r.upgrades.awaitsRules()
-	direct := !r.applier.Admits() && !blocked && len(a.waiting) == 0 && len(a.ready.proposals) == 0 && !r.upgrades.lacksActiveVersion()
+	needsAdmission := r.applier.Admits() || blocked
+	hasEarlier := len(a.waiting) > 0 || len(a.ready.proposals) > 0 // New proposals must not overtake these.
+	direct := !needsAdmission && !hasEarlier && !r.upgrades.lacksActiveVersion()
 	if r.node.Role() != raft.RoleLeader || direct {
 		r.proposals.appendOrHold(now, in)
 		return
@@ -97,13 +99,27 @@ func (a *admission) takeProposals(now time.Duration, in *inputs) {
 // join the same batch. A small batch waits for new commands from the previous batch's callers
 // (design/server.md#batching), and the job may be checking just those commands. A batch waits for at most one job.
 func (a *admission) waitsForJob(now time.Duration) bool {
-	if a.job == nil || len(a.ready.proposals) == 0 || !a.ready.mayHold || a.r.proposals.resumeParked || now >= a.r.batching.holdUntil || a.r.Holds() {
+	if !a.mayWaitForJob(now) {
 		a.waits, a.hasWaited = false, false
 		return false
 	}
 	a.waits = a.waits || !a.hasWaited
 	a.hasWaited = a.waits
 	return a.waits
+}
+
+// mayWaitForJob reports whether admitted proposals could still grow into a larger batch with those of a running admitJob.
+func (a *admission) mayWaitForJob(now time.Duration) bool {
+	r := a.r
+	switch {
+	case a.job == nil || len(a.ready.proposals) == 0:
+		return false // There are no two parts to join.
+	case !a.ready.mayHold || r.proposals.resumeParked:
+		return false // This turn must append its proposals.
+	case now >= r.batching.holdUntil:
+		return false // The wait for the previous batch's callers is over.
+	}
+	return !r.Holds() // The wait for the job begins only when the previous batch no longer holds the proposals.
 }
 
 // startJob passes the waiting proposals to the state machine's admission check. If there is no such check, it admits them
@@ -119,7 +135,11 @@ func (a *admission) startJob(now time.Duration) {
 		return
 	}
 	size, count := 0, 0
-	for ; count < len(a.waiting) && (size < turnBytesMax || !r.applier.Admits()); count++ {
+	for ; count < len(a.waiting); count++ {
+		// One job checks about as much as one turn can append. Without an admission check, there is no job to limit.
+		if size >= turnBytesMax && r.applier.Admits() {
+			break
+		}
 		size += len(a.waiting[count].Command)
 	}
 	a.checking, a.waiting = append(a.checking, a.waiting[:count]...), slices.Delete(a.waiting, 0, count)
@@ -201,7 +221,7 @@ func (a *admission) probeBlockedJob(now time.Duration) {
 func (a *admission) deadline() time.Duration {
 	r := a.r
 	switch {
-	case len(a.ready.proposals) > 0 && (!r.Holds() && !a.waits || a.readyBytes >= heldProposalBytesMax):
+	case len(a.ready.proposals) > 0 && !a.holdsReady():
 		return r.now
 	case len(a.waiting) > 0 && a.job == nil && !r.upgrades.awaitsRules():
 		return r.now
@@ -209,6 +229,12 @@ func (a *admission) deadline() time.Duration {
 		return a.probeAt
 	}
 	return raft.Never
+}
+
+// holdsReady reports whether the admitted proposals keep waiting for a larger batch.
+func (a *admission) holdsReady() bool {
+	isHeld := a.r.Holds() || a.waits
+	return isHeld && a.readyBytes < heldProposalBytesMax
 }
 
 // failAll fails all proposals that wait for admission. None of them has been appended.

@@ -16,8 +16,10 @@ func (r *replica) Holds() bool {
 	if r.role != raft.RoleLeader || r.stopErr != nil {
 		return false
 	}
+	// The followers can commit a batch without the leader's disk. A slow save on the leader must then not delay the next one.
 	saving := r.inflight.end > r.tail.SavedEnd && r.inflight.end > r.commit+1
-	return saving || r.inflight.end > r.applied+1 && r.now < r.batching.holdUntil
+	awaitsResults := r.inflight.end > r.applied+1 && r.now < r.batching.holdUntil
+	return saving || awaitsResults
 }
 
 // heldProposalBytesMax limits the proposals that wait for a later turn. Above this size, writing them takes longer than

@@ -76,7 +76,11 @@ func (r *replica) startFillJob(f raft.Fill) {
 	// Try the cache first. It may contain the start of the range after all, and unsaved entries exist only there.
 	if cached := r.tail.From(f.First); cached != nil {
 		bytes, next := 0, f.First
-		for k := 0; k < len(cached) && next < f.Next && (bytes == 0 || bytes+cached[k].Block.Size() <= f.MaxBytes); k++ {
+		for k := 0; k < len(cached) && next < f.Next; k++ {
+			// The first block is always taken, because a block above MaxBytes must reach the follower too.
+			if bytes > 0 && bytes+cached[k].Block.Size() > f.MaxBytes {
+				break
+			}
 			bytes += cached[k].Block.Size()
 			next = min(f.Next, cached[k].Block.Next())
 		}

@@ -45,7 +45,8 @@ func (o *oversizedEntries) noteBlock(b raft.Block) {
 func (o *oversizedEntries) checkFill(now time.Duration, j *fillJob) {
 	r := o.r
 	limit := r.shared.options.BlockBytesMax
-	if j.result != raft.FillRead || len(j.blocks) == 0 || j.blocks[0].Size() <= limit || r.role != raft.RoleLeader {
+	isOversized := j.result == raft.FillRead && len(j.blocks) > 0 && j.blocks[0].Size() > limit
+	if !isOversized || r.role != raft.RoleLeader {
 		return
 	}
 	peer, last := j.fill.To, j.blocks[0].Next()-1

@@ -56,7 +56,8 @@ const (
 // the next turn. During a leadership transfer, the proposals are parked instead.
 func (q *proposalQueue) handle(now time.Duration, in *inputs) {
 	r := q.r
-	if r.identity.holdsForProbes() || len(q.parked) > 0 && !q.resumeParked {
+	staysParked := len(q.parked) > 0 && !q.resumeParked // New proposals must not overtake the parked ones.
+	if r.identity.holdsForProbes() || staysParked {
 		q.resumeParked = false
 		q.park(in)
 		return
@@ -64,7 +65,10 @@ func (q *proposalQueue) handle(now time.Duration, in *inputs) {
 	q.unpark(in)
 	r.quarantine.refuseProposals(in)
 	blockBytesMax := min(r.shared.options.BlockBytesMax, blockBytesTarget)
-	for turn := 0; in.proposalsHandled < len(in.proposals) && (turn < turnBytesMax || !in.maySplit); {
+	for turn := 0; in.proposalsHandled < len(in.proposals); {
+		if turn >= turnBytesMax && in.maySplit {
+			return
+		}
 		ps := in.proposals[in.proposalsHandled:]
 		if r.missesTerm(&ps[0]) {
 			r.refuseProposals(in, 1, r.missedTermError(&ps[0]))
