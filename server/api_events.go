@@ -318,7 +318,9 @@ func (s *Server) startLogger() {
 // logGivingWay logs the reason if a trace event shows that a leader gives way without having been asked to.
 func logGivingWay(log *slog.Logger, e Event) {
 	defer func() { _ = recover() }() // If the logger panics, only this line is lost.
-	if t := e.Trace; (t.Kind == raft.TraceTransfer || t.Kind == raft.TraceSteppedDown) && t.Reason != "requested" {
+	t := e.Trace
+	givesWay := t.Kind == raft.TraceTransfer || t.Kind == raft.TraceSteppedDown
+	if givesWay && t.Reason != "requested" {
 		log.Info("the leader gives way", "group", uint64(e.Group), "term", uint64(e.Term), "reason", t.Reason)
 	}
 }

@@ -129,7 +129,7 @@ func (s *Server) awaitJobs(ctx context.Context, g *group) error {
 			return err
 		}
 	}
-	for g.applyQueue.isRunning() || g.queryQueue.isRunning() || g.snapshotQueue.isRunning() || g.sendJobs.Load() > 0 || g.savesPending.Load() > 0 {
+	for g.hasUnfinishedJobs() {
 		timer, stop := s.clock.NewTimer(jobPollInterval)
 		select {
 		case <-timer:
@@ -145,6 +145,12 @@ func (s *Server) awaitJobs(ctx context.Context, g *group) error {
 		})
 	}
 	return await(g.released, "the state machine is still running a query")
+}
+
+// hasUnfinishedJobs reports whether a job other than a snapshot's download may still use the state machine or the storage.
+func (g *group) hasUnfinishedJobs() bool {
+	queueRuns := g.applyQueue.isRunning() || g.queryQueue.isRunning() || g.snapshotQueue.isRunning()
+	return queueRuns || g.sendJobs.Load() > 0 || g.savesPending.Load() > 0
 }
 
 // saveCommit raises the stored commit index of a group that has no running replica.

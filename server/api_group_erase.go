@@ -91,7 +91,9 @@ func (s *shared) provesRemoval(stored persistentlog.State) bool {
 	}
 	at := membershipAt(state, state.Next-1)
 	_, member := at.Membership.Find(s.identity.Server, s.identity.Store)
-	return stored.Snapshot.IsErased() || !member && at.Index > 0 && at.Index <= max(state.Commit, state.Snapshot.Index)
+	isCommittedChange := at.Index > 0 && at.Index <= max(state.Commit, state.Snapshot.Index)
+	wasRemoved := !member && isCommittedChange
+	return stored.Snapshot.IsErased() || wasRemoved
 }
 
 // membershipAt returns the membership that is in force at index. The index must not be below that of state's snapshot.

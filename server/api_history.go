@@ -22,7 +22,8 @@ func (g *group) hasHistory() bool { return g.replica.history.Load() != 0 }
 func (s *Server) announcedHistory() *string {
 	history := s.InternalPlacement().History()
 	servesOtherGroup := func(g *group) bool { return g.id != raft.DefaultGroup && g.hasHistory() }
-	if history == "" && slices.ContainsFunc(s.sortedGroups(), servesOtherGroup) || s.hasPrivateDefaultGroup() {
+	servesOnlyOtherGroups := history == "" && slices.ContainsFunc(s.sortedGroups(), servesOtherGroup)
+	if servesOnlyOtherGroups || s.hasPrivateDefaultGroup() {
 		return nil
 	}
 	return &history

@@ -270,9 +270,21 @@ func (s *Server) stopAfterStoreFailure(why error) {
 
 // closeDoneIfAllStopped closes the Done channel if no replica is running any more.
 func (s *Server) closeDoneIfAllStopped() {
-	if s.groups.hasOnlyStopped() || s.groups.running.Load() == 0 && s.Err() != nil || s.runsOnlyShards() {
+	if s.countsAsStopped() {
 		s.doneOnce.Do(func() { close(s.done) })
 	}
+}
+
+// countsAsStopped reports whether the application must learn that the server has stopped.
+func (s *Server) countsAsStopped() bool {
+	if s.groups.hasOnlyStopped() {
+		return true
+	}
+	// A server without a running replica may still open one, unless it has an error.
+	if s.groups.running.Load() == 0 && s.Err() != nil {
+		return true
+	}
+	return s.runsOnlyShards()
 }
 
 // Done returns a channel that is closed when the server has stopped: after Close, after a failure of its store, or when

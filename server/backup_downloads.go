@@ -159,13 +159,16 @@ func (s *Server) beginBackup(group raft.GroupID, history, paced bool, watch *bac
 		b, err = s.beginHistoryBackup(g, last, began)
 		if err == nil {
 			return b, nil
-		} else if !errors.Is(err, errNoBackupSnapshot) || !g.replica.snapshotsOnDemand() && g.replica.replayFrom() == 0 {
+		}
+		mayLackSnapshot := g.replica.snapshotsOnDemand() || g.replica.replayFrom() != 0
+		if !errors.Is(err, errNoBackupSnapshot) || !mayLackSnapshot {
 			return nil, fmt.Errorf("%w: %w", ErrBackup, err)
 		}
 	}
 	watch.enter(stageSnapshot)
 	if err := g.takeBackupSnapshot(paced); err != nil {
-		if !history && (errors.Is(err, persistentlog.ErrNoSpace) || errno.Is(err, syscall.ENOSPC)) {
+		isDiskFull := errors.Is(err, persistentlog.ErrNoSpace) || errno.Is(err, syscall.ENOSPC)
+		if isDiskFull && !history {
 			err = fmt.Errorf("%w; a backup with history (`oarlock backup --history`) needs no new snapshot", err)
 		}
 		return nil, fmt.Errorf("%w: taking a snapshot: %w", ErrBackup, err)

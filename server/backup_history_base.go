@@ -36,7 +36,9 @@ func (p basePolicy) withoutBases(obsolete []raft.SnapshotMeta, through, fallback
 	for _, meta := range slices.Backward(obsolete) {
 		at := p.sizes.bytesBefore(meta.Index + 1)
 		tooClose := hasPrevious && at-previous < max(p.keepBytes/basesPerLog, meta.Size)
-		if meta.Index+1 < first || meta.Index >= fallback || meta.Size >= budget || tooClose {
+		logFollows := meta.Index+1 >= first
+		addsHistory := meta.Index < fallback && !tooClose
+		if !logFollows || !addsHistory || meta.Size >= budget {
 			drop = append(drop, meta)
 			continue
 		}
@@ -105,7 +107,12 @@ func (g *group) openHistoryBase(h *logHold, last raft.Index) (meta raft.Snapshot
 	for k, meta := range slices.Backward(list) {
 		// Skip a snapshot if the entries after it are deleted or about to be. Unless h.exact is set, a running compaction
 		// never passes the newest snapshotsKept snapshots, so h.first does not apply to them.
-		if (k > 0 || g.replica.snapshotsOnDemand()) && (meta.Index+1 < first || (k >= snapshotsKept || h.exact) && meta.Index+1 < h.first) {
+		compactionMayPass := k >= snapshotsKept || h.exact
+		aboutToLoseLog := compactionMayPass && meta.Index+1 < h.first
+		lacksLog := meta.Index+1 < first || aboutToLoseLog
+		// The log always follows the newest snapshot, except with snapshots on demand.
+		alwaysHasLog := k == 0 && !g.replica.snapshotsOnDemand()
+		if lacksLog && !alwaysHasLog {
 			continue
 		}
 		err := g.replica.checkServable(meta.Index)

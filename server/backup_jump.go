@@ -32,7 +32,8 @@ type jumpWork struct {
 // newJumpWork returns the work that prepares a restored store's jump, or nil if no jump is due.
 func (r *replica) newJumpWork(s raft.State) *jumpWork {
 	index := restore.PendingJump(s)
-	if index == 0 || !r.isOnlyVoter() || r.bootstrap == nil || !r.bootstrap.Complete {
+	isBootstrapped := r.bootstrap != nil && r.bootstrap.Complete
+	if index == 0 || !r.isOnlyVoter() || !isBootstrapped {
 		return nil
 	}
 	return &jumpWork{ctx: r.ctx, snapshots: r.shared.options.Snapshots, space: r.shared.space, group: r.group.ID, index: index}

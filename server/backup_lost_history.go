@@ -45,7 +45,11 @@ func (h *historyCheck) check() error {
 		return nil
 	}
 	// The id of a session with a token is the index of the entry that opened it.
-	if token := h.applier.SessionToken(seen.Session); seen.Session > uint64(applied) || token != 0 && token != seen.Token {
+	isBeyondLog := seen.Session > uint64(applied)
+	// A token of 0 proves nothing: the session may have ended, or have come from a snapshot.
+	token := h.applier.SessionToken(seen.Session)
+	isAnotherSession := token != 0 && token != seen.Token
+	if isBeyondLog || isAnotherSession {
 		return fmt.Errorf("%w: the entry that opened session %d is gone: %s", ErrHistoryLost, seen.Session, wire.HistoryLostAdvice)
 	}
 	return nil

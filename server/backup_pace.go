@@ -142,7 +142,9 @@ func (p *jobPace) step() {
 		return
 	}
 	g.snapshotCounts.steps.Add(1)
-	if !p.paced && !p.routine || p.blocked >= paceBlockedMax {
+	mayPause := p.paced || p.routine
+	blocksCommands := p.blocked >= paceBlockedMax // The state machine seems to wait for this job, so pauses would prolong that.
+	if !mayPause || blocksCommands {
 		return
 	}
 	slice, pause, stuckAfter := paceSlice, g.pause, pacePollInterval
@@ -238,7 +240,8 @@ func (p *readPace) produce(next func()) {
 		p.clientCredit = min(p.clientCredit-client+clientWorkPerPart, clientWorkMax)
 		p.g.pause(p.began, p.ended-p.began+client, func() bool {
 			log := p.g.replica.logState()
-			return p.urgentAt != 0 && (log.appendedBytes >= p.urgentAt || log.lacksSpace)
+			logNeedsCompaction := log.appendedBytes >= p.urgentAt || log.lacksSpace
+			return p.urgentAt != 0 && logNeedsCompaction
 		})
 	}
 	p.began = clock.Now()

@@ -108,12 +108,14 @@ func (l *lastBackup) turn(now time.Duration) {
 		l.sent = nil
 		return
 	}
-	if now < l.sendAt && (m == l.sent || !r.quiet.hasLinks()) {
+	cannotWait := m != l.sent && r.quiet.hasLinks()
+	if now < l.sendAt && !cannotWait {
 		return
 	}
 	l.sendAt, l.sent = now+lastBackupInterval, m
 	for _, member := range r.membership.Members() {
-		if member.ID != r.shared.identity.Server && (r.role == raft.RoleLeader || member.ID == r.leader) {
+		isRecipient := r.role == raft.RoleLeader || member.ID == r.leader
+		if isRecipient && member.ID != r.shared.identity.Server {
 			r.sendNotice(member, topicLastBackup, m)
 		}
 	}

@@ -104,7 +104,9 @@ func (b *rollbacks) checkStep(s wire.Rollback, state wire.RollbackState) error {
 		return fmt.Errorf("%w: %w", ErrRollback, wire.ErrWitness)
 	case borrowsMachine(s.Op):
 		// After a trial restore, the current state is rebuilt from the newest snapshot and the saved log, so both must be ready.
-		if !r.hasState() || r.snapshots.running || r.snapshots.savingState || r.outgoing.hasOpenWork() || r.nextToApply > r.tail.SavedEnd {
+		isStateInUse := r.snapshots.running || r.snapshots.savingState || r.outgoing.hasOpenWork()
+		executesUnsaved := r.nextToApply > r.tail.SavedEnd
+		if !r.hasState() || isStateInUse || executesUnsaved {
 			return fmt.Errorf("%w: this server is saving or restoring its state", ErrBusy)
 		}
 		return nil
@@ -133,7 +135,10 @@ func (b *rollbacks) checkStep(s wire.Rollback, state wire.RollbackState) error {
 	}
 	// Require free space for twice the backup's state. If the upload filled the disk, commands would be refused until two
 	// more snapshots had allowed the uploaded data to be deleted from the log.
-	if space := r.shared.space.lastKnown(); (s.Upload == 0 || state.Replayed) && space != nil && uint64(max(space.Free, 0))/2 < state.Bytes {
+	space := r.shared.space.lastKnown()
+	uploadIsAhead := s.Upload == 0 || state.Replayed
+	lacksSpace := space != nil && uint64(max(space.Free, 0))/2 < state.Bytes
+	if uploadIsAhead && lacksSpace {
 		return fmt.Errorf("%w: the backup's state is %d bytes and each server needs twice that much disk space, but %s has only %d bytes available: free disk space first",
 			ErrRollback, state.Bytes, space.Path, space.Free)
 	}
@@ -155,7 +160,9 @@ func (b *rollbacks) checkNoMemberNeedsSnapshot() error {
 	}
 	retained := r.retention.sizes.compactionIndex(r.snapshots.newestIndex, r.group.SnapshotKeepBytes)
 	for _, p := range r.node.Status().Progress {
-		if p.Silent <= r.timeoutMax() && (p.State == raft.ProgressSnapshot || p.Match < retained) {
+		isReachable := p.Silent <= r.timeoutMax()
+		needsSnapshot := p.State == raft.ProgressSnapshot || p.Match < retained
+		if isReachable && needsSnapshot {
 			return fmt.Errorf("%w: server %d must catch up before a rollback", ErrBusy, p.ID)
 		}
 	}

@@ -86,8 +86,12 @@ func (r *replica) redirectTo(m raft.Member) error {
 // never validated.
 func (r *replica) checkChangeAddresses(c raft.MembershipChange) error {
 	st := r.node.Status()
-	if _, can := r.shared.options.Transport.(transport.AddressChecker); !can || st.Role != raft.RoleLeader || st.Membership.Changing() || st.Membership.Holds(c.Changes) {
+	if _, can := r.shared.options.Transport.(transport.AddressChecker); !can {
 		return nil
+	}
+	startsChange := st.Role == raft.RoleLeader && !st.Membership.Changing() && !st.Membership.Holds(c.Changes)
+	if !startsChange {
+		return nil // The Node answers the request.
 	}
 	after, err := st.Membership.After(c.Changes)
 	if err != nil {

@@ -269,7 +269,9 @@ func (c *membershipChanges) explainUnreachable(m raft.Member) string {
 func (c *membershipChanges) markConnectedServers(plan *raft.MembershipPlan) {
 	t, can := c.r.shared.options.Transport.(transport.InboundTracker)
 	for k := range plan.Members {
-		if p := &plan.Members[k]; can && !p.Votes && !p.Learns && !p.Heard {
+		p := &plan.Members[k]
+		isNew := !p.Votes && !p.Learns
+		if can && isNew && !p.Heard {
 			p.Heard = t.VisitedBy(p.Member.ID, p.Member.Store)
 		}
 	}

@@ -80,8 +80,10 @@ func (c *identityCheck) turn(now time.Duration) {
 		return
 	}
 	name, ok := c.nameToRecord(now)
-	switch wanted := (appname.Record{Name: name, Version: c.program.Version}); {
-	case ok && (c.record == nil || *c.record != wanted):
+	wanted := appname.Record{Name: name, Version: c.program.Version}
+	isStored := c.record != nil && *c.record == wanted
+	switch {
+	case ok && !isStored:
 		record := wanted
 		c.startRecordUpdate(&record)
 	case c.restoredAlone && c.hasSecondMember():
@@ -119,8 +121,10 @@ func (c *identityCheck) nameToRecord(now time.Duration) (name string, ok bool) {
 	}
 	// Copy the name that the leader has recorded. A new store copies even a former name of the application, so that it
 	// rejects other applications while a rename is in progress.
-	if name, ok := c.program.RecordedBy(c.leaderClaim); ok && (c.record == nil || name == c.program.Name) {
-		return name, true
+	leaderName, leaderHasName := c.program.RecordedBy(c.leaderClaim)
+	mayCopy := c.record == nil || leaderName == c.program.Name
+	if leaderHasName && mayCopy {
+		return leaderName, true
 	}
 	if c.record != nil {
 		return c.record.Name, true
@@ -134,12 +138,17 @@ func (c *identityCheck) allMembersReportOwnName(now time.Duration) bool {
 	m, self := &c.r.membership, c.r.shared.identity
 	for _, list := range [...][]raft.Member{m.Voters, m.Outgoing, m.Learners, m.WantedVoters, m.WantedLearners} {
 		for _, member := range list {
-			if member.ID == self.Server && member.Store == self.Store || c.r.isWitness(member) {
+			isSelf := member.ID == self.Server && member.Store == self.Store
+			if isSelf || c.r.isWitness(member) {
 				continue
 			}
 			p := c.find(member.ID, member.Store)
-			if p == nil || p.conflict != nil || now-p.heardAt > c.r.timeoutMin() ||
-				len(p.claim.Names) == 0 || p.claim.Names[0] != c.claim.Names[0] {
+			hasRecentReport := p != nil && p.conflict == nil && now-p.heardAt <= c.r.timeoutMin()
+			if !hasRecentReport {
+				return false
+			}
+			hasOwnName := len(p.claim.Names) > 0 && p.claim.Names[0] == c.claim.Names[0]
+			if !hasOwnName {
 				return false
 			}
 		}

@@ -23,17 +23,23 @@ type leadershipTransfers struct {
 // start starts a leadership transfer, or joins a running transfer to the same server.
 func (t *leadershipTransfers) start(now time.Duration, o adminRequest) {
 	r := t.r
-	if len(t.awaitingSuccessor) < adminRequestsMax && t.deferUntilSuccessorReady(now, o) || t.refuseUnreadyTarget(o) {
+	mayDefer := len(t.awaitingSuccessor) < adminRequestsMax
+	if mayDefer && t.deferUntilSuccessorReady(now, o) {
+		return
+	}
+	if t.refuseUnreadyTarget(o) {
 		return
 	}
 	self := r.shared.identity.Server
 	err := r.node.TransferLeadership(now, o.target)
+	// A step-down may join a transfer to any server.
+	mayJoin := o.kind == adminStepDown || t.target == o.target
 	switch {
 	case len(t.running) >= adminRequestsMax:
 		err = fmt.Errorf("%w: too many callers (%d) are already waiting for a leadership transfer in this group", ErrBusy, adminRequestsMax)
 	case err == nil:
 		t.target = o.target
-	case errors.Is(err, raft.ErrTransferOpen) && len(t.running) > 0 && (o.kind == adminStepDown || t.target == o.target):
+	case errors.Is(err, raft.ErrTransferOpen) && len(t.running) > 0 && mayJoin:
 		err = nil
 	case errors.Is(err, raft.ErrTransferTarget) && o.kind == adminStepDown:
 		// No server can take over. Step down anyway, because the caller only asked this server to stop leading.
@@ -41,8 +47,10 @@ func (t *leadershipTransfers) start(now time.Duration, o adminRequest) {
 			r.answer(o.done, nil, nil)
 			return
 		}
-	case errors.Is(err, raft.ErrChangeEarly) && len(t.awaitingSuccessor) < adminRequestsMax && t.deferRequest(now, o):
-		return // a new leader waits for the successor's first answer
+	case errors.Is(err, raft.ErrChangeEarly) && mayDefer:
+		if t.deferRequest(now, o) {
+			return // a new leader waits for the successor's first answer
+		}
 	case errors.Is(err, raft.ErrTransferTarget) && o.target == self:
 		r.answer(o.done, nil, nil) // this server is the target and already leads, so the request is a retry
 		return
@@ -136,7 +144,11 @@ func (t *leadershipTransfers) runStepDowns(now time.Duration) {
 // deferUntilSuccessorReady defers a request if the successor cannot serve clients yet, but this server can.
 func (t *leadershipTransfers) deferUntilSuccessorReady(now time.Duration, o adminRequest) bool {
 	id, ready := t.r.node.Successor(o.target)
-	return id != 0 && !ready && t.r.node.CanServe() && t.deferRequest(now, o)
+	isUnready := id != 0 && !ready
+	if !isUnready || !t.r.node.CanServe() {
+		return false
+	}
+	return t.deferRequest(now, o)
 }
 
 // deferRequest lets the next turn retry a request. It returns false if the request has waited for its successorTimeout.
@@ -172,7 +184,10 @@ func (t *leadershipTransfers) retryDeferred(now time.Duration) {
 func (t *leadershipTransfers) refuseUnreadyTarget(o adminRequest) bool {
 	r := t.r
 	id, ready := r.node.Successor(o.target)
-	if o.kind != adminTransfer || id == 0 || ready || !r.node.CanServe() {
+	isUnready := id != 0 && !ready
+	// If this server cannot serve clients either, the transfer loses nothing.
+	wouldStopService := isUnready && r.node.CanServe()
+	if o.kind != adminTransfer || !wouldStopService {
 		return false
 	}
 	r.answer(o.done, nil, fmt.Errorf("%w: server %d is still executing its log or is quarantined, so it cannot answer clients; "+

@@ -102,10 +102,11 @@ func (c *identityCheck) admitMessage(now time.Duration, m *raft.Message) bool {
 	}
 	m.FromWitness = p.witness
 	history, complete := c.ownHistory()
+	historiesDiffer := history != 0 && m.History != 0 && m.History != history
 	// Until the bootstrap is complete, leave messages without a term to the Node. It compares the bootstrap records itself,
 	// and reports a more helpful error.
-	p.otherHistory = history != 0 && m.History != 0 && m.History != history &&
-		(complete || m.Term != 0 || m.Refusal == raft.RefusalIncompatible)
+	isLeftToNode := !complete && m.Term == 0 && m.Refusal != raft.RefusalIncompatible
+	p.otherHistory = historiesDiffer && !isLeftToNode
 	if !p.otherHistory && c.claim.Admits(p.claim) {
 		c.setConflict(p, nil)
 		if m.Type == raft.MessageHeartbeatRequest && m.Term >= r.term && complete {
@@ -233,7 +234,11 @@ func (c *identityCheck) deadline() time.Duration {
 // copies of a group with different members would otherwise never exchange a message. Only the default group probes,
 // because a configured server need not host any other group.
 func (c *identityCheck) probes() bool {
-	return len(c.configured) > 0 && (c.restoredAlone || c.r.role == raft.RoleLeader && c.r.group.ID == raft.DefaultGroup)
+	if len(c.configured) == 0 {
+		return false
+	}
+	leadsDefaultGroup := c.r.role == raft.RoleLeader && c.r.group.ID == raft.DefaultGroup
+	return c.restoredAlone || leadsDefaultGroup
 }
 
 func (c *identityCheck) probeConfigured(now time.Duration) {
@@ -294,9 +299,13 @@ func (c *identityCheck) excludedBy() (by *peerIdentity) {
 		p := &c.peers[i]
 		_, member := r.membership.Find(p.id, p.store)
 		initial := slices.ContainsFunc(r.group.Founders, func(m raft.Member) bool { return m.ID == p.id })
+		// The leader of another cluster that reaches this server says nothing about this group's leader.
+		isOfOtherCluster := bootstrapped && p.otherHistory && !member
 		switch {
 		case p.conflict == nil:
-		case p.leads && (member || !p.otherHistory || !bootstrapped), !bootstrapped && initial:
+		case p.leads && !isOfOtherCluster:
+			return p
+		case !bootstrapped && initial: // The bootstrap needs every initial member.
 			return p
 		case r.membership.IsVoter(p.id, p.store):
 			voters++

@@ -54,7 +54,11 @@ func (s *successorSearch) turn(now time.Duration) {
 		return
 	}
 	until := r.node.DeclinesUntil()
-	if now < until && r.leader != 0 && (s.declinedTerm != r.term || now >= s.declinedAt+declineInterval) {
+	if now >= until || r.leader == 0 {
+		return
+	}
+	// A new leader does not know that this server declines, and any notice may be lost.
+	if s.declinedTerm != r.term || now >= s.declinedAt+declineInterval {
 		s.declinedTerm, s.declinedAt = r.term, now
 		s.sendToLeader(successorNotice{Step: successorDecline, Time: until - now})
 	}

@@ -240,12 +240,14 @@ func (w *witness) noteReport(m *raft.Message, report *programReport) {
 	}
 	r := w.r
 	w.supporters[m.From] = report.Witnesses
+	// Support ends the problem if the listed member reports it. So does the leader's, because it lists any other such member.
+	endsProblem := m.From == w.earlier || m.From == r.leader
 	switch {
 	case !report.Witnesses:
 		problem := fmt.Errorf("server %d is a witness, but %s", r.shared.identity.Server, earlierReleaseReason(m.From))
 		w.listEarlierRelease(m.From, problem)
 		r.sendNotice(senderOf(m), topicStopped, problem.Error()) // If the sender is adding this server, it aborts the change.
-	case w.earlier != 0 && (m.From == w.earlier || m.From == r.leader): // The leader lists any other such member.
+	case w.earlier != 0 && endsProblem:
 		w.listEarlierRelease(0, nil)
 	}
 	if report.Application != nil && m.From == r.leader {

@@ -19,7 +19,10 @@ import (
 
 // noteBlock schedules a search if an appended block may be such a change.
 func (w *witness) noteBlock(b raft.Block) {
-	if w.on && (b.Kind() == raft.KindUpgrade || finishesRollback(b)) {
+	if !w.on {
+		return
+	}
+	if b.Kind() == raft.KindUpgrade || finishesRollback(b) {
 		w.unsearched = b.Next() - 1
 	}
 }
@@ -28,7 +31,9 @@ func (w *witness) noteBlock(b raft.Block) {
 func (w *witness) startSearch() {
 	r := w.r
 	last := min(w.unsearched, r.tail.Next-1) // The log may have been truncated.
-	if w.searching || last <= r.snapshots.pointer.Index || last > r.commit || last >= r.tail.SavedEnd {
+	isAfterSnapshot := last > r.snapshots.pointer.Index
+	isCommittedAndSaved := last <= r.commit && last < r.tail.SavedEnd
+	if w.searching || !isAfterSnapshot || !isCommittedAndSaved {
 		return
 	}
 	w.unsearched, w.searching = 0, true
@@ -106,7 +111,8 @@ func (s *changeSearch) readUpgrades(b raft.Block) {
 	for body := range b.Entries() {
 		to, _, err := wire.DecodeUpgrade(body)
 		differs := to.Version != max(s.rules.Version, 1) || !slices.Equal(to.Schema, s.rules.Schema)
-		if err != nil || s.hasState && differs {
+		changesState := s.hasState && differs
+		if err != nil || changesState {
 			s.found = b.Next() - 1
 		}
 		s.rules, s.hasState = to, true

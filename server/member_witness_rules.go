@@ -79,7 +79,11 @@ type witnessRules struct {
 // downgraded. It needs no timer, because a group with a witness never goes quiet.
 func (w *witnessRules) turn(now time.Duration) {
 	r := w.r
-	if now < w.checkAt || !w.listed && !r.acceptsRequests() {
+	if now < w.checkAt {
+		return
+	}
+	// Only the leader checks the rules. A former leader continues, to withdraw the problem that it has listed.
+	if !w.listed && !r.acceptsRequests() {
 		return
 	}
 	w.checkAt = now + r.timeoutMax()
@@ -102,7 +106,8 @@ func (w *witnessRules) turn(now time.Duration) {
 func (w *witnessRules) groupsObstacle() string {
 	r := w.r
 	mark := r.upgrades.newestRules().Catalog
-	if mark.Cluster == r.shared.identity.Cluster && !mark.IsZero() || r.shared.logBudget.several.Load() {
+	hasCatalog := mark.Cluster == r.shared.identity.Cluster && !mark.IsZero()
+	if hasCatalog || r.shared.logBudget.several.Load() {
 		return oneGroupReason
 	}
 	return ""
@@ -111,7 +116,12 @@ func (w *witnessRules) groupsObstacle() string {
 // releaseObstacle names one of the members that has reported an earlier release, or returns "".
 func (w *witnessRules) releaseObstacle(members []raft.Member) string {
 	for _, m := range members {
-		if p := w.r.upgrades.findProgram(m.ID, m.Store); p != nil && (p.old || p.report != nil && !p.report.Witnesses) {
+		p := w.r.upgrades.findProgram(m.ID, m.Store)
+		if p == nil {
+			continue
+		}
+		reportsNoSupport := p.report != nil && !p.report.Witnesses
+		if p.old || reportsNoSupport {
 			return earlierReleaseReason(m.ID)
 		}
 	}
@@ -137,8 +147,11 @@ func (w *witnessRules) conflict(joining raft.Member, wanted raft.Membership) str
 func (w *witnessRules) refusal(change raft.MembershipChange) error {
 	r := w.r
 	wanted, err := r.membership.After(change.Changes)
-	if err != nil || !r.acceptsRequests() || !r.hasWitness(r.membership) && !r.hasWitness(wanted) {
+	if err != nil || !r.acceptsRequests() {
 		return nil //nolint:nilerr // The Node answers the request.
+	}
+	if !r.hasWitness(r.membership) && !r.hasWitness(wanted) {
+		return nil
 	}
 	if !slices.ContainsFunc(wanted.Voters, r.isFull) {
 		return fmt.Errorf("%w: %s", ErrChangeImpossible, noFullVoterReason)
@@ -179,14 +192,16 @@ func (w *witnessRules) hasUnknownRelease(m raft.Member) bool {
 	r := w.r
 	_, marked := r.shared.profiles.Mark(m)
 	p := r.upgrades.findProgram(m.ID, m.Store)
-	return !r.isSelf(m) && !marked && (p == nil || p.report == nil)
+	hasReported := p != nil && p.report != nil
+	return !r.isSelf(m) && !marked && !hasReported
 }
 
 // checkNoWitness returns an error if opening a group would give a cluster with a witness a second one. A group that is
 // already stored may always be opened.
 func (s *Server) checkNoWitness(id raft.GroupID) error {
 	first := s.group(raft.DefaultGroup)
-	if first == nil || id == raft.DefaultGroup || !s.shared.profiles.Any() || s.unopened.has(id) {
+	isSecondGroup := first != nil && id != raft.DefaultGroup
+	if !isSecondGroup || !s.shared.profiles.Any() || s.unopened.has(id) {
 		return nil
 	}
 	for _, m := range first.replica.committedMembers() {
@@ -200,7 +215,10 @@ func (s *Server) checkNoWitness(id raft.GroupID) error {
 // checkWitnessMayOpen returns an error if this server is a witness, and would have another group than the default one.
 func (s *Server) checkWitnessMayOpen(id raft.GroupID) error {
 	isOther := func(id raft.GroupID) bool { return id != raft.DefaultGroup }
-	if s.options.Witness && (isOther(id) || slices.ContainsFunc(s.unopenedGroups(), isOther)) {
+	if !s.options.Witness {
+		return nil
+	}
+	if isOther(id) || slices.ContainsFunc(s.unopenedGroups(), isOther) {
 		return fmt.Errorf("server: open group %d: this server is a witness, but %s", id, oneGroupReason)
 	}
 	return nil

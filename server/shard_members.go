@@ -48,7 +48,9 @@ func (c *membershipChanges) removalOf(change raft.MembershipChange) removal {
 		}
 	}
 	v.mixed = slices.ContainsFunc(r.upgrades.peers, func(p peerProgram) bool {
-		return v.running[p.id] && r.membership.IsVoter(p.id, p.store) && p.report != nil && p.report.LevelMax < 2
+		mayLeadCatalog := v.running[p.id] && r.membership.IsVoter(p.id, p.store)
+		movesNoShards := p.report != nil && p.report.LevelMax < 2
+		return mayLeadCatalog && movesNoShards
 	})
 	for _, record := range v.state.Groups {
 		if v.endangers(record) {
@@ -66,7 +68,8 @@ func (v removal) stays(id raft.ServerID) bool {
 // enough, as in 0.3.0: the shard shrinks to it, provided that the removed servers keep running.
 func (v removal) endangers(r *catalog.Record) bool {
 	return v.breaks(r, func(servers []raft.ServerID) bool {
-		return isMajority(servers, v.stays) || v.mixed && slices.ContainsFunc(servers, v.stays)
+		canShrink := v.mixed && slices.ContainsFunc(servers, v.stays)
+		return isMajority(servers, v.stays) || canShrink
 	})
 }
 
@@ -87,7 +90,15 @@ func (v removal) breaks(r *catalog.Record, survives func([]raft.ServerID) bool) 
 		}
 	}
 	runs := func(id raft.ServerID) bool { return v.running[id] }
-	return r.Phase == catalog.Active && isMajority(members, runs) && (!survives(members) || isMajority(r.Wanted, runs) && !survives(r.Wanted))
+	shardRuns := r.Phase == catalog.Active && isMajority(members, runs)
+	if !shardRuns {
+		return false
+	}
+	if !survives(members) {
+		return true
+	}
+	moveMayComplete := isMajority(r.Wanted, runs)
+	return moveMayComplete && !survives(r.Wanted)
 }
 
 func isMajority(servers []raft.ServerID, counts func(raft.ServerID) bool) bool {
@@ -103,7 +114,10 @@ func isMajority(servers []raft.ServerID, counts func(raft.ServerID) bool) bool {
 // hasServerFor reports whether a remaining server has the shard, or may be able to take it.
 func (v removal) hasServerFor(r *catalog.Record) bool {
 	for id := range v.running {
-		if s := v.state.Server(id); v.stays(id) && (s == nil || !s.Registered || s.Accepts(r.Kind)) {
+		s := v.state.Server(id)
+		// A server names its kinds of shards only when it registers.
+		mayAccept := s == nil || !s.Registered || s.Accepts(r.Kind)
+		if v.stays(id) && mayAccept {
 			return true
 		}
 	}

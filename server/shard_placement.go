@@ -261,10 +261,13 @@ func (u *upgrades) nextMark(rules wire.Rules, activate *wire.CatalogMark) (wire.
 		return mark, fmt.Errorf("%w: only the default group starts a catalog", ErrMalformed)
 	case !rules.Finalized():
 		return mark, fmt.Errorf("%w: shards need a finalized cluster: upgrade all servers, and run `oarlock upgrade finalize`", ErrUpgrade)
-	case activate != nil && (restored || activate.Founder == mark.Founder):
-		return *activate, nil
 	case activate != nil:
-		return mark, fmt.Errorf("%w: another catalog has replaced this one", ErrUpgrade)
+		// The mark of a restored group belongs to the backed-up cluster, so it names no rival.
+		wasReplaced := !restored && activate.Founder != mark.Founder
+		if wasReplaced {
+			return mark, fmt.Errorf("%w: another catalog has replaced this one", ErrUpgrade)
+		}
+		return *activate, nil
 	case restored && r.shared.storedCatalog.Load():
 		return mark, fmt.Errorf("%w: the restored catalog has not started yet", ErrBusy)
 	case mark.Cluster != self.Cluster && r.hasWitness(r.membership):

@@ -182,7 +182,8 @@ func (r *replica) Status() GroupStatus {
 	leaving := st.Refused.Reason == raft.RefusalRemoved && st.Role == raft.RoleLeader
 	st.Removed = st.Refused.Reason == raft.RefusalRemoved && !leaving
 	// Do not report a new member's refusal on a leader or in a shard. It is normal until that member has the bootstrap record.
-	adding := st.Refused.Reason == raft.RefusalNotBootstrapped && (st.Role == raft.RoleLeader || r.shared.catalogOwns(r.group.ID))
+	expectsNewMembers := st.Role == raft.RoleLeader || r.shared.catalogOwns(r.group.ID)
+	adding := st.Refused.Reason == raft.RefusalNotBootstrapped && expectsNewMembers
 	if by := st.Refused.By; by != 0 && !leaving && !adding {
 		st.Refusal = r.explainRefusal(by, st.Refused.Reason)
 	}
@@ -254,11 +255,16 @@ func refusalText(self, by raft.ServerID, why raft.Refusal) string {
 // reportRefusal emits an event for a peer's refusal, which only an operator can resolve. A refused server keeps sending
 // requests, so the event is emitted only when the peer's reason changes.
 func (r *replica) reportRefusal(t *raft.Trace) {
-	if r.reportedRefusals[t.Server] == t.Refusal || t.Refusal == raft.RefusalNotBootstrapped && r.bootstrap != nil && r.bootstrap.Complete {
+	if r.reportedRefusals[t.Server] == t.Refusal {
+		return
+	}
+	isBootstrapped := r.bootstrap != nil && r.bootstrap.Complete
+	if t.Refusal == raft.RefusalNotBootstrapped && isBootstrapped {
 		// A joining server refuses messages until its leader has sent it the bootstrap record. That is not a problem.
 		return
 	}
-	if (t.Refusal == raft.RefusalRemoved || t.Refusal == raft.RefusalNotBootstrapped) && r.shared.catalogOwns(r.group.ID) {
+	concernsMembership := t.Refusal == raft.RefusalRemoved || t.Refusal == raft.RefusalNotBootstrapped
+	if concernsMembership && r.shared.catalogOwns(r.group.ID) {
 		return // Such refusals are normal while a shard moves.
 	}
 	if r.reportedRefusals == nil {

@@ -22,9 +22,11 @@ type linkWatch struct {
 // brokenLinks returns the peers with which this server lacks a connection in one direction or in both.
 func (s *Server) brokenLinks() (broken []wire.BrokenLink) {
 	inbound, knowsInbound := s.options.Transport.(transport.InboundTracker)
+	// A transport that cannot tell is assumed to have the connection.
+	hasInbound := func(id raft.ServerID, store raft.StoreID) bool { return !knowsInbound || inbound.VisitedBy(id, store) }
 	var ids, linked []raft.ServerID // An id has two peers while its store is being replaced.
 	for _, p := range s.options.Transport.Status().Peers {
-		if p.Connected && (!knowsInbound || inbound.VisitedBy(p.ID, p.Store)) {
+		if p.Connected && hasInbound(p.ID, p.Store) {
 			linked = append(linked, p.ID)
 		} else if !p.Visitor {
 			ids = append(ids, p.ID)

@@ -171,7 +171,9 @@ func (s peerHandler) PeerTrouble(peer raft.ServerID, _ raft.StoreID, problem err
 func (s *Server) sharesGroupWith(peer raft.ServerID) bool {
 	for _, g := range s.sortedGroups() {
 		st := g.status()
-		if _, member := st.Membership.Member(peer); member && st.Born && !st.Removed && st.Refusal == "" {
+		_, peerIsMember := st.Membership.Member(peer)
+		takesPart := st.Born && !st.Removed && st.Refusal == ""
+		if peerIsMember && takesPart {
 			return true
 		}
 	}
@@ -292,7 +294,9 @@ func (s *shared) InspectStored(id raft.GroupID) (left, unborn bool, _ error) {
 	// server only after the joint membership is committed, so the removal cannot be undone.
 	newest := membershipAt(state, state.Next-1)
 	_, member := newest.Membership.Find(s.identity.Server, s.identity.Store)
-	return (newest.Index > 0 || !state.Snapshot.IsZero()) && !member, unborn, nil
+	// The initial membership proves nothing, because it lacks every server that joins later.
+	isPastBootstrap := newest.Index > 0 || !state.Snapshot.IsZero()
+	return isPastBootstrap && !member, unborn, nil
 }
 
 // unopenedGroups returns the groups that are in the log but not open.

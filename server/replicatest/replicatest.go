@@ -209,7 +209,10 @@ func (w *World) send(from *Member, m raft.Message) {
 	if w.Sent != nil {
 		w.Sent(&m)
 	}
-	lost := w.random.Float64() < w.Loss || w.Cut != nil && w.Cut(m.From, m.To)
+	lost := w.random.Float64() < w.Loss
+	if !lost && w.Cut != nil {
+		lost = w.Cut(m.From, m.To)
+	}
 	w.recordTrace("%d to %d: %s, term %d, %d to %d, commit %d, match %d, reject %t, lost %t", m.From, m.To, m.Type, m.Term, m.First,
 		m.Next, m.Commit, m.Match, m.Reject, lost)
 	if lost {
@@ -225,12 +228,17 @@ func (w *World) send(from *Member, m raft.Message) {
 func (w *World) deliver(m raft.Message) {
 	w.after(w.delay(), func() {
 		to := w.members[m.To]
-		if to == nil || !m.ToStore.IsZero() && m.ToStore != to.identity.Store {
+		if to == nil || !to.matchesStore(m.ToStore) {
 			return
 		}
 		to.inputs.Messages = append(to.inputs.Messages, m)
 		to.scheduleTurn()
 	})
+}
+
+// matchesStore reports whether a message or a request for a store may reach this member. A zero store matches any.
+func (m *Member) matchesStore(store raft.StoreID) bool {
+	return store.IsZero() || store == m.identity.Store
 }
 
 // startJob adds a job to its queue. Each queue runs one job at a time, except that fill jobs may overlap.
@@ -310,7 +318,7 @@ func (n network) Close() error { return nil }
 // FetchChunk implements transport.Transport. It returns immediately; the delay is simulated by the calling job step.
 func (n network) FetchChunk(_ context.Context, from raft.Member, r transport.ChunkRequest) (transport.Chunk, error) {
 	m := n.w.members[from.ID]
-	if m == nil || !from.Store.IsZero() && m.identity.Store != from.Store {
+	if m == nil || !m.matchesStore(from.Store) {
 		return transport.Chunk{}, transport.ErrUnreachable
 	}
 	if err := m.replica.CheckServable(r.Snapshot.Index); err != nil {
@@ -339,7 +347,10 @@ type eventHeap []event
 
 func (h eventHeap) Len() int { return len(h) }
 func (h eventHeap) Less(i, j int) bool {
-	return h[i].at < h[j].at || h[i].at == h[j].at && h[i].sequence < h[j].sequence
+	if h[i].at != h[j].at {
+		return h[i].at < h[j].at
+	}
+	return h[i].sequence < h[j].sequence
 }
 func (h eventHeap) Swap(i, j int) { h[i], h[j] = h[j], h[i] }
 

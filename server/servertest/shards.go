@@ -133,12 +133,16 @@ func (c *Cluster) settledCatalog(first *server.GroupStatus) (*catalog.State, err
 	m.mu.Lock()
 	host := m.shards
 	m.mu.Unlock()
-	if host == nil || host.Catalog() == nil || len(host.Catalog().Servers) == 0 || host.Catalog().ServersIndex != first.MembershipIndex {
+	listsServers := host != nil && host.Catalog() != nil && len(host.Catalog().Servers) > 0
+	if !listsServers || host.Catalog().ServersIndex != first.MembershipIndex {
 		return nil, errors.New("servertest: the catalog does not have the current members")
 	}
 	state := host.Catalog()
 	for _, s := range state.Servers {
-		if runs := c.Server(s.Store.Server) != nil; s.Down == runs || runs && !s.Registered {
+		runs := c.Server(s.Store.Server) != nil
+		recordedAsRunning := !s.Down
+		awaitsRegistration := runs && !s.Registered
+		if recordedAsRunning != runs || awaitsRegistration {
 			return nil, fmt.Errorf("servertest: the catalog has not noticed that server %d has started or stopped", s.Store.Server)
 		}
 	}

@@ -173,7 +173,12 @@ func (t *Table) Receive(now time.Duration, from Peer, b wire.Beat) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	l := t.links[from]
-	if l == nil || !t.Active() || b.Run == l.newest.Run && b.Time <= l.newest.Time {
+	if l == nil || !t.Active() {
+		return nil
+	}
+	// A delayed beat may have an earlier epoch, which would reset the link. Times can be compared only within a process run.
+	isOutdated := b.Run == l.newest.Run && b.Time <= l.newest.Time
+	if isOutdated {
 		return nil
 	}
 	t.advance(now)

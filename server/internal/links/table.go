@@ -157,7 +157,8 @@ func (t *Table) Lost(peer Peer) {
 	defer t.mu.Unlock()
 	number := t.losses.Add(1)
 	for _, l := range t.ordered {
-		if l.peer.ID == peer.ID && (peer.Store.IsZero() || l.peer.Store == peer.Store) {
+		storeMatches := peer.Store.IsZero() || l.peer.Store == peer.Store
+		if l.peer.ID == peer.ID && storeMatches {
 			l.lastLoss = number
 		}
 	}

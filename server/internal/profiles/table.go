@@ -126,7 +126,8 @@ func (t *table) setMembers(members []raft.Member) {
 
 func (t *table) isMember(key storeKey) bool {
 	return key == t.self || slices.ContainsFunc(t.members, func(m raft.Member) bool {
-		return m.ID == key.id && (m.Store == key.store || m.Store.IsZero())
+		storeMatches := m.Store == key.store || m.Store.IsZero()
+		return m.ID == key.id && storeMatches
 	})
 }
 
