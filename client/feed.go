@@ -121,15 +121,11 @@ func (f *remoteFeed) callAny(ctx context.Context, call func() error) error {
 	var failures feedFailures
 	for asked := make(map[string]bool); len(asked) < len(f.addresses) && ctx.Err() == nil; f.leaveServer() {
 		f.current %= len(f.addresses)
-		if f.stream.Address = f.addresses[f.current]; asked[f.stream.Address] {
+		f.stream.Address = f.addresses[f.current]
+		if asked[f.stream.Address] {
 			continue
 		}
-		reused := f.stream.IsConnected()
-		began := time.Now()
-		err := call()
-		if reused && !f.stream.IsConnected() && time.Since(began) < f.stream.SilenceMax {
-			err = call() // retry: the server may have closed the connection because it was idle
-		}
+		err := f.callCurrent(call)
 		f.learnMembers()
 		if err == nil {
 			f.goneSince = time.Time{}
@@ -141,10 +137,32 @@ func (f *remoteFeed) callAny(ctx context.Context, call func() error) error {
 			return final
 		}
 	}
-	if mayHaveMoved, ended := f.client.doubtShard(); ended != nil {
+	return f.endFailedRound(&failures)
+}
+
+// callCurrent makes a call on the current server. If an existing connection ends early, it repeats the call once, because the
+// server may have closed that connection as idle. A server that has stayed silent for SilenceMax gets no second call.
+func (f *remoteFeed) callCurrent(call func() error) error {
+	reused := f.stream.IsConnected()
+	began := time.Now()
+	err := call()
+	lostConnection := reused && !f.stream.IsConnected()
+	if lostConnection && time.Since(began) < f.stream.SilenceMax {
+		return call()
+	}
+	return err
+}
+
+// endFailedRound prepares the next round after one in which no server has succeeded, and returns the error for the reader.
+func (f *remoteFeed) endFailedRound(failures *feedFailures) error {
+	mayHaveMoved, ended := f.client.doubtShard()
+	if ended != nil {
 		return ended
-	} else if mayHaveMoved && failures.gone == nil && !slices.ContainsFunc(failures.lasting, func(err error) bool { return !errors.Is(err, ErrNoGroup) }) {
-		failures.temporary, failures.lasting = append(failures.temporary, failures.lasting...), nil
+	}
+	// The former servers of a shard report that they lack its group. That must not end the feed, which continues elsewhere.
+	if mayHaveMoved && failures.onlyLackGroup() {
+		failures.temporary = append(failures.temporary, failures.lasting...)
+		failures.lasting = nil
 	}
 	if failures.gone == nil && len(failures.lasting) == 0 {
 		f.learn(f.client.directory.all()...) // The latest member list may have been out of date.
@@ -152,7 +170,8 @@ func (f *remoteFeed) callAny(ctx context.Context, call func() error) error {
 	if failures.gone != nil && f.goneSince.IsZero() {
 		f.goneSince = time.Now()
 	}
-	return failures.verdict(time.Since(f.goneSince) >= f.client.dialer().Timeout())
+	waited := time.Since(f.goneSince) >= f.client.dialer().Timeout()
+	return failures.verdict(waited)
 }
 
 // feedFailures collects the errors of one round over all servers.
@@ -184,11 +203,18 @@ func (f *feedFailures) add(address string, err error) (final error) {
 	return nil
 }
 
+// onlyLackGroup reports whether each error is either temporary or ErrNoGroup.
+func (f *feedFailures) onlyLackGroup() bool {
+	hasOtherCause := func(err error) bool { return !errors.Is(err, ErrNoGroup) }
+	return f.gone == nil && !slices.ContainsFunc(f.lasting, hasOtherCause)
+}
+
 // verdict returns the error for a round in which no server succeeded. A server with a temporary error may still have the entries,
 // so verdict then does not return feed.ErrGone yet. It does once waited is true, because that server may never recover.
 func (f *feedFailures) verdict(waited bool) error {
+	mayStillAnswer := len(f.temporary) > 0 && !waited
 	switch {
-	case f.gone != nil && (waited || len(f.temporary) == 0):
+	case f.gone != nil && !mayStillAnswer:
 		return f.gone
 	case len(f.temporary) == 0 && len(f.lasting) > 0:
 		return fmt.Errorf("client: no server can serve the feed: %w", errors.Join(f.lasting...))

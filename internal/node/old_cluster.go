@@ -53,18 +53,25 @@ func (s *Server) watchOldCluster(ctx context.Context) {
 func (s *Server) findsOldCluster(ctx context.Context, address string, old raft.ClusterID) bool {
 	own, _ := s.GroupStatus(raft.DefaultGroup)
 	isConnected := func(m raft.Member) bool { return m.Address == address && s.transport.VisitedBy(m.ID, m.Store) }
-	if address == s.spec.Self.Address || slices.ContainsFunc(own.Membership.Members(), isConnected) {
+	isInThisCluster := address == s.spec.Self.Address || slices.ContainsFunc(own.Membership.Members(), isConnected)
+	if isInThisCluster {
 		return false
 	}
+	keptName := old == s.spec.Cluster
 	// Ask with a certificate first, because a server of this cluster warns of a caller without one. The certificate watcher
 	// reports files that cannot be loaded.
 	if dial, err := s.spec.clientDial(); err == nil {
 		if a := probe(ctx, dial, []string{address}, s.spec.Cluster)[0]; a.Err == nil {
+			// The server has this cluster's name. If it has no history yet, it may be a new member that is still joining.
 			history := a.Replica().History
-			return old == s.spec.Cluster && history != "" && own.History != "" && history != own.History
+			bothKnown := history != "" && own.History != ""
+			return keptName && bothKnown && history != own.History
 		}
 	}
-	return old != s.spec.Cluster && ServesCluster(ctx, s.spec.network(), address, old, s.spec.ServerTLS != nil)
+	if keptName {
+		return false // ServesCluster compares only the name, so it would take a server of this cluster for an old one.
+	}
+	return ServesCluster(ctx, s.spec.network(), address, old, s.spec.ServerTLS != nil)
 }
 
 // noteServers adds the members' addresses to those of a datadir.OldCluster.
