@@ -153,7 +153,7 @@ func (m BlockMeta) validate(size int) error {
 		return fmt.Errorf("%w: invalid header: group %d, index %d, term %d, kind %d", ErrBadBlock, m.Group, m.First, m.Term, m.Kind)
 	case m.Time < 0:
 		return fmt.Errorf("%w: negative time %d", ErrBadBlock, m.Time)
-	case m.Count == 0 || m.Count > 1 && m.Kind != KindCommand:
+	case !m.Kind.allowsCount(m.Count):
 		return fmt.Errorf("%w: a block cannot have %d entries of kind %s", ErrBadBlock, m.Count, m.Kind)
 	case uint64(m.First)+uint64(m.Count) < uint64(m.First):
 		return fmt.Errorf("%w: first index %d plus %d entries overflows the index range", ErrBadBlock, m.First, m.Count)
@@ -161,6 +161,14 @@ func (m BlockMeta) validate(size int) error {
 		return fmt.Errorf("%w: %d entries cannot fit in %d bytes", ErrBadBlock, m.Count, size)
 	}
 	return nil
+}
+
+// allowsCount reports whether a block of this kind may have count entries. Only commands share a block.
+func (k Kind) allowsCount(count uint32) bool {
+	if k == KindCommand {
+		return count >= 1
+	}
+	return count == 1
 }
 
 // putHeader writes all of a header except its checksum.

@@ -216,8 +216,11 @@ func (n *Node) matchesInitialMembers(b Birth) bool {
 		return false
 	}
 	for k, v := range voters {
-		if v.ID != n.config.Founders[k].ID || v.ID == n.config.ID && v.Store != n.config.Store || v.Store.IsZero() {
+		if v.ID != n.config.Founders[k].ID || v.Store.IsZero() {
 			return false
+		}
+		if v.ID == n.config.ID && v.Store != n.config.Store {
+			return false // An empty store must not take the place of a lost one, whose votes and entries it does not know.
 		}
 	}
 	return b.Membership.IsVoter(n.config.ID, n.config.Store)
@@ -231,13 +234,17 @@ func (n *Node) handleBootstrapResponse(m *Message) {
 			n.checkArrival(p)
 		}
 	}
-	if n.bootstrapped || n.hardState.Lost && n.bootstrap.record.IsZero() {
+	if n.bootstrapped {
 		return
+	}
+	if n.hardState.Lost && n.bootstrap.record.IsZero() {
+		return // The lost data may have included a record, so the server must not save another one.
 	}
 	n.bootstrap.recordStore(m.From, m.FromStore)
 	b := &n.bootstrap
 	switch {
 	case b.record.IsZero() && len(n.config.Founders) == 0:
+		// A joining server takes no part in the bootstrap, and only accepts its result.
 		if m.Birth.Complete {
 			n.adoptBootstrap(m.Birth, "joined")
 			n.completeBootstrap()
@@ -246,8 +253,11 @@ func (n *Node) handleBootstrapResponse(m *Message) {
 	case b.record.IsZero() && m.Birth.IsZero():
 		n.proposeBootstrap() // The store of one more initial member is known now.
 	case b.record.IsZero() && !m.Birth.Complete && n.matchesInitialMembers(m.Birth):
+		// An initial member saves only an incomplete record. A complete record already has this server's
+		// confirmation, so the server must have lost its data since.
 		n.adoptBootstrap(Birth{Membership: m.Birth.Membership, Limits: m.Birth.Limits}, "saved")
 	case !b.record.IsZero() && !m.Birth.IsZero() && b.record.Same(m.Birth):
+		// The sender has saved the same record as this server.
 		if m.Birth.Complete {
 			n.completeBootstrap()
 			return

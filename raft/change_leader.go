@@ -111,7 +111,9 @@ func (n *Node) ChangeMembership(now time.Duration, c MembershipChange) error {
 		return nil
 	case w.IsZero():
 		n.leadership.repeatChangeReport = true
-		n.leadership.changeForced = n.leadership.changeForced || c.Forced && m.Changing()
+		if c.Forced && m.Changing() {
+			n.leadership.changeForced = true // A repeated request can force the change in progress.
+		}
 		return nil
 	}
 	n.leadership.changeForced = c.Forced
@@ -135,7 +137,12 @@ func (n *Node) validateChange(c MembershipChange) (Membership, error) {
 		return Membership{}, nil
 	case n.isTransferringLeadership():
 		return Membership{}, ErrTransferring
-	case !n.ownTermCommitted() || at.Index > n.commit:
+	case !n.ownTermCommitted():
+		// Another server may have an uncommitted membership of an earlier leader. Until an entry of this term is
+		// committed, that server can still be elected, by a quorum that need not overlap those of the new membership.
+		return Membership{}, n.notReadyError(at)
+	case at.Index > n.commit:
+		// Only consecutive memberships are sure to have overlapping quorums, so changes must not overtake each other.
 		return Membership{}, n.notReadyError(at)
 	case c.Cancel:
 		return Membership{}, nil
@@ -216,9 +223,12 @@ func (p *progress) isRemovedBefore(index Index) bool {
 func (n *Node) dropRemovedMembers() {
 	kept := n.leadership.progress[:0]
 	for _, p := range n.leadership.progress {
-		knows := p.removalRound != 0 && p.confirmedRound >= p.removalRound
-		tooLate := p.isRemovedBefore(n.terms.first-1) || p.state == ProgressSnapshot && p.isRemovedBefore(p.offeredSnapshot.Index)
-		if knows || tooLate || p.removalIndex != 0 && n.clock.now-max(p.removedAt, p.respondedAt) > n.config.JoinTimeout {
+		knowsRemoval := p.removalRound != 0 && p.confirmedRound >= p.removalRound
+		isRemovalCompacted := p.isRemovedBefore(n.terms.first - 1)
+		awaitsLaterSnapshot := p.state == ProgressSnapshot && p.isRemovedBefore(p.offeredSnapshot.Index)
+		isTooLate := isRemovalCompacted || awaitsLaterSnapshot
+		isGone := p.removalIndex != 0 && n.clock.now-max(p.removedAt, p.respondedAt) > n.config.JoinTimeout
+		if knowsRemoval || isTooLate || isGone {
 			continue
 		}
 		kept = append(kept, p)
@@ -230,6 +240,8 @@ func (n *Node) dropRemovedMembers() {
 // advanceChange takes the leader's next step in a membership change, once the previous step is committed.
 func (n *Node) advanceChange() {
 	at := n.memberships[len(n.memberships)-1]
+	// If the leader left the joint phase before its entry is committed, the old and the new voters could each elect a
+	// leader without the others (dissertation 4.3). validateChange explains the wait for an entry of this term.
 	if n.role != RoleLeader || at.Index > n.commit || !n.ownTermCommitted() {
 		return
 	}
@@ -279,14 +291,16 @@ func (n *Node) advanceCatchUp(m Membership) {
 			continue // The new voter is this leader itself, which has no progress record.
 		}
 		p.updateCatchUpRound(n.commit, now, n.memberTimeoutMin(p))
+		isSilent := now-max(p.respondedAt, p.addedAt) > n.config.JoinTimeout
+		isStuck := p.match < p.catchUpTarget && now-max(p.advancedAt, p.addedAt) > catchUpStallTimeouts*n.config.JoinTimeout
 		switch {
 		case p.incompatible != "":
 			n.abortChange(m, v, p.incompatible)
 			return
-		case now-max(p.respondedAt, p.addedAt) > n.config.JoinTimeout:
+		case isSilent:
 			n.abortChange(m, v, p.unreachableReason())
 			return
-		case p.slowRounds >= slowCatchUpRoundsMax, p.match < p.catchUpTarget && now-max(p.advancedAt, p.addedAt) > catchUpStallTimeouts*n.config.JoinTimeout:
+		case p.slowRounds >= slowCatchUpRoundsMax, isStuck:
 			n.abortChange(m, v, "it does not catch up")
 			return
 		}
@@ -319,16 +333,25 @@ func (n *Node) advanceCatchUp(m Membership) {
 func (n *Node) unprovenVoter(m Membership) *progress {
 	givesUp := slices.ContainsFunc(m.Voters, func(old Member) bool {
 		at := indexOf(m.WantedVoters, old.ID)
-		return at < 0 || m.WantedVoters[at].Store != old.Store && n.isReachable(old)
+		if at < 0 {
+			return true // The change removes or demotes this voter.
+		}
+		isReplaced := m.WantedVoters[at].Store != old.Store
+		return isReplaced && n.isReachable(old) // A store that still responds is not lost.
 	})
 	if !givesUp {
 		return nil
 	}
 	// A member that reports no executed index for a whole election timeout runs a version that never does.
 	mayReport := n.clock.now-n.leadership.caughtUpAt < n.timeoutMax()
+	changeIndex := n.memberships[len(n.memberships)-1].Index
 	for _, v := range m.newVoters() {
 		p := n.leadership.progressOf(v.ID, v.Store)
-		if p != nil && !p.witness && p.applied < n.memberships[len(n.memberships)-1].Index && (p.applied != 0 || mayReport) {
+		if p == nil || p.witness {
+			continue
+		}
+		neverReports := p.applied == 0 && !mayReport
+		if p.applied < changeIndex && !neverReports {
 			return p
 		}
 	}
@@ -421,7 +444,10 @@ func (n *Node) checkChangeSafety(m, w Membership, forced bool) error {
 	// able reports whether a voter can count towards the new majority. A server that is not a voter yet counts if it is
 	// reachable or has not been added yet, because the leader will wait for it to catch up.
 	able := func(v Member) bool {
-		return n.canReplicate(v) || !slices.ContainsFunc(m.Voters, v.sameIdentity) && (n.isReachable(v) || !slices.ContainsFunc(m.Members(), v.sameIdentity))
+		if slices.ContainsFunc(m.Voters, v.sameIdentity) {
+			return n.canReplicate(v)
+		}
+		return n.isReachable(v) || !slices.ContainsFunc(m.Members(), v.sameIdentity)
 	}
 	switch {
 	case forced || n.hasMajority(w.Voters, able):
@@ -468,7 +494,13 @@ func (n *Node) isReachable(m Member) bool {
 		return true
 	}
 	p := n.leadership.progressOf(m.ID, m.Store)
-	return p != nil && p.responded && !p.lostLog && n.clock.now-p.respondedAt < n.silenceTimeout(p)
+	if p == nil || !p.responded {
+		return false
+	}
+	if p.lostLog {
+		return false // The member counts toward no quorum, even if it still responds.
+	}
+	return n.clock.now-p.respondedAt < n.silenceTimeout(p)
 }
 
 // canReplicate reports whether a member is reachable and can receive log entries. A member that must install a snapshot

@@ -94,7 +94,8 @@ func (n *Node) advanceClock(now time.Duration) {
 	if now <= c.now {
 		return
 	}
-	jumped := c.expectedWakeAt != 0 && c.expectedWakeAt != Never && now-c.expectedWakeAt > n.config.ElectionTimeoutMin/2
+	hasDeadline := c.expectedWakeAt != 0 && c.expectedWakeAt != Never
+	jumped := hasDeadline && now-c.expectedWakeAt > n.config.ElectionTimeoutMin/2
 	if jumped {
 		n.trace(Trace{Kind: TraceTimeJump, Elapsed: now - c.expectedWakeAt})
 		if n.role == RoleLeader {
@@ -185,10 +186,23 @@ func (n *Node) roleDeadline() time.Duration {
 	return min(at, n.expiryDeadline())
 }
 
+// awaitsExpiry reports whether this leader will append a clock entry once the cluster time reaches nextExpiry.
+func (n *Node) awaitsExpiry() bool {
+	switch {
+	case !n.clock.hasExpiry:
+		return false
+	case n.leadership.pendingClockEntry != 0:
+		return false // The expiry stays due until that entry is applied, so each Tick would append another.
+	case n.isTransferringLeadership():
+		return false // The successor needs the whole log, so the log must not grow.
+	}
+	return n.ownTermCommitted()
+}
+
 // expiryDeadline returns when a leader must append a clock entry, or Never.
 func (n *Node) expiryDeadline() time.Duration {
-	l, at := &n.leadership, Never
-	if n.clock.hasExpiry && l.pendingClockEntry == 0 && !n.isTransferringLeadership() && n.ownTermCommitted() {
+	at := Never
+	if n.awaitsExpiry() {
 		wait := max(0, n.clock.nextExpiry-n.clock.clusterTimeAt(n.clock.now))
 		if wait < int64(Never-n.clock.now) {
 			at = min(at, n.clock.now+time.Duration(wait))
@@ -215,7 +229,7 @@ func (n *Node) Tick(now time.Duration) {
 	case n.role == RoleLeader:
 		n.tickLeader(now)
 	case now < n.electionDueAt():
-	case now < n.election.timerEnd():
+	case now < n.election.timerEnd(): // Only an early attempt is due before the timer's end.
 		n.campaignEarly(now)
 	case n.role == RoleCandidate && n.saves.pendingSeq(n.saves.hardStateSeq) != 0:
 		n.restartElectionTimer(now) // Its requests have not left yet, and a new vote would only wait behind this one.
@@ -237,6 +251,7 @@ func (n *Node) tickLeader(now time.Duration) {
 		// A round is confirmed late if its heartbeats wait in a queue. Responses that keep arriving are enough.
 		l.quorumContactAt = max(l.quorumContactAt, n.lastQuorumContact())
 	}
+	// A leader without a quorum can commit nothing, and would only keep its clients waiting (dissertation 6.2).
 	if now-l.quorumContactAt >= n.quorumTimeout() && !n.isOnlyMember() {
 		n.stepDown(now, "no quorum answered for an election timeout")
 		return
@@ -252,7 +267,7 @@ func (n *Node) tickLeader(now time.Duration) {
 	if now >= l.nextHeartbeatAt {
 		l.heartbeatDue = true
 	}
-	if n.clock.hasExpiry && l.pendingClockEntry == 0 && !n.isTransferringLeadership() && n.ownTermCommitted() && n.clock.clusterTimeAt(now) >= n.clock.nextExpiry {
+	if n.awaitsExpiry() && n.clock.clusterTimeAt(now) >= n.clock.nextExpiry {
 		l.pendingClockEntry = n.terms.next
 		n.appendAsLeader(KindClock, 1, BlockHeaderSize)
 	}

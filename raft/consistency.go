@@ -51,14 +51,15 @@ type Consistency struct {
 
 // Validate returns an error if c is not a valid combination.
 func (c Consistency) Validate() error {
+	hasBound := c.MaxAge != 0 || c.MinIndex != 0
 	switch {
 	case c.Level > Bounded:
 		return fmt.Errorf("consistency: unknown level: %s", c.Level)
 	case c.MaxAge < 0:
 		return fmt.Errorf("consistency: MaxAge (%v) must not be negative", c.MaxAge)
-	case c.Level != Bounded && (c.MaxAge != 0 || c.MinIndex != 0):
+	case c.Level != Bounded && hasBound:
 		return fmt.Errorf("consistency: MaxAge (%v) and MinIndex (%d) apply only to bounded reads, not to %s reads", c.MaxAge, c.MinIndex, c.Level)
-	case c.Level == Bounded && c.MaxAge == 0 && c.MinIndex == 0:
+	case c.Level == Bounded && !hasBound:
 		return fmt.Errorf("consistency: bounded needs MaxAge or MinIndex; use stale for a read with no staleness limit")
 	}
 	return nil

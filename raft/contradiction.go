@@ -43,8 +43,16 @@ func (n *Node) contradictedEntry(m *Message) Index {
 func (n *Node) contradictedBy(index Index, term Term) Index {
 	committed := min(index, n.commit)
 	own, known := n.terms.termAt(committed)
+	var contradicts bool
 	switch {
-	case !known && term > n.terms.baseTerm, known && term < own, known && term > own && index == committed:
+	case !known:
+		contradicts = term > n.terms.baseTerm // The entry is compacted here, so its term was at most baseTerm.
+	case index == committed:
+		contradicts = term != own // Both entries have the same index.
+	default:
+		contradicts = term < own // The given entry follows the committed one, so its term cannot be older.
+	}
+	if contradicts {
 		return committed
 	}
 	return 0

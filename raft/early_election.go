@@ -19,7 +19,11 @@ const earlyStepsPerHeartbeat = 12
 // PeerGone reports that the process of a peer has probably ended. If that peer is the leader, this server forgets it, and
 // asks for pre-votes before its election timer expires. A false report is safe.
 func (n *Node) PeerGone(now time.Duration, id ServerID, store StoreID) {
-	if !n.beginInput(now) || n.role != RoleFollower || id == 0 || n.leader != (peer{id, store}) {
+	if !n.beginInput(now) {
+		return
+	}
+	isLeaderGone := id != 0 && n.leader == peer{id, store}
+	if n.role != RoleFollower || !isLeaderGone {
 		return
 	}
 	n.wake()
@@ -47,7 +51,10 @@ func (n *Node) PeerGone(now time.Duration, id ServerID, store StoreID) {
 // ranksBelow reports whether another voter's turn comes before this server's.
 func (n *Node) ranksBelow(id ServerID) bool {
 	own, other := n.rank(n.config.ID), n.rank(id)
-	return own < other || own == other && id < n.config.ID
+	if own != other {
+		return own < other
+	}
+	return id < n.config.ID
 }
 
 // campaignEarly makes one attempt, and schedules the next, because the other voters may get their reports a little later.

@@ -125,13 +125,16 @@ func (n *Node) mayLead() bool {
 	if n.memberships[k].Membership.IsVoter(n.config.ID, n.config.Store) {
 		return true
 	}
-	return k > 0 && n.memberships[k].Index > n.commit && n.memberships[k-1].Membership.IsVoter(n.config.ID, n.config.Store)
+	mayBeUncommitted := k > 0 && n.memberships[k].Index > n.commit
+	return mayBeUncommitted && n.memberships[k-1].Membership.IsVoter(n.config.ID, n.config.Store)
 }
 
 // isOnlyMember reports whether this server is the only member of its group and replicates to no other server.
 func (n *Node) isOnlyMember() bool {
 	m := n.membership()
-	return len(m.Voters) == 1 && n.isSelf(m.Voters[0]) && len(m.Members()) == 1 && len(n.leadership.progress) == 0
+	isOnlyVoter := len(m.Voters) == 1 && n.isSelf(m.Voters[0])
+	// A leader still replicates to a removed member that has not learned of its removal.
+	return isOnlyVoter && len(m.Members()) == 1 && len(n.leadership.progress) == 0
 }
 
 // hasActiveLeader reports whether the current leader, which may be this server, has recently proved that it has a
@@ -144,15 +147,26 @@ func (n *Node) hasActiveLeader(now time.Duration) bool {
 	return n.election.leaderConfirmed && now-n.election.leaderConfirmedAt < minimum
 }
 
-// keepsLeader reports whether this server must refuse a request for a vote, because it has a leader. The leader's bytes
-// may reach only this follower, if they fill a link that it shares with the candidate.
+// keepsLeader reports whether this server must refuse a request for a vote, because it has a leader.
 func (n *Node) keepsLeader(now time.Duration, m *Message) bool {
-	return n.hasActiveLeader(now) || n.hasActivePromise(now) || n.AwaitsLeader(now) && m.sender() != n.leader
+	if n.hasActiveLeader(now) {
+		return true // An isolated or removed server must not depose a working leader (dissertation 4.2.3).
+	}
+	if n.hasActivePromise(now) {
+		return true // The leader may hold a lease, and its reads would miss the writes of a new leader.
+	}
+	// The leader's bytes may reach only this follower, if they fill a link that it shares with the candidate. But a
+	// leader that asks for votes itself no longer leads.
+	return n.AwaitsLeader(now) && m.sender() != n.leader
 }
 
 // isLogUpToDate reports whether a candidate's log is at least as up to date as this server's log (dissertation 3.6.1).
+// Each committed entry is on some server of every quorum, so this check keeps a candidate without it from winning.
 func (n *Node) isLogUpToDate(lastIndex Index, lastTerm Term) bool {
-	return lastTerm > n.terms.lastTerm() || lastTerm == n.terms.lastTerm() && lastIndex >= n.terms.last()
+	if lastTerm != n.terms.lastTerm() {
+		return lastTerm > n.terms.lastTerm()
+	}
+	return lastIndex >= n.terms.last()
 }
 
 // becomeFollower makes this server a follower in term, which may be the current term. It discards the state of the
@@ -246,6 +260,7 @@ func (n *Node) requestVotes(t MessageType, term Term, forced bool) {
 func (n *Node) handlePreVoteRequest(now time.Duration, m *Message) {
 	n.notifyIfRemoved(m)
 	n.campaignAfterRefusal(now, m)
+	isSavingVoteForSender := n.hardState.Vote == m.From && n.saves.pendingSeq(n.saves.hardStateSeq) != 0
 	switch {
 	case n.hardState.Lost:
 		n.rejectVote(m, MessagePreVoteResponse, "this server has lost log entries")
@@ -255,7 +270,7 @@ func (n *Node) handlePreVoteRequest(now time.Duration, m *Message) {
 		n.rejectVote(m, MessagePreVoteResponse, "there is a leader")
 	case !n.isLogUpToDate(m.LastIndex, m.LastTerm):
 		n.rejectVote(m, MessagePreVoteResponse, "its log is behind")
-	case n.hardState.Vote == m.From && n.saves.pendingSeq(n.saves.hardStateSeq) != 0:
+	case isSavingVoteForSender:
 		// Do not answer. A new vote would wait behind the one that is too late, so the candidate would only use up a term.
 	default:
 		response := Message{Type: MessagePreVoteResponse, To: m.From, ToStore: m.FromStore, Term: m.Term}
@@ -272,7 +287,9 @@ func (n *Node) yieldCampaign(now time.Duration, request *Message) {
 	e := &n.election
 	hasSameLog := request.LastIndex == n.terms.last() && request.LastTerm == n.terms.lastTerm()
 	isAsking := n.role == RolePreCandidate
-	if isAsking && hasSameLog && (request.FromWitness || !n.ranksBelow(request.From)) {
+	// The sender's log is never behind, because it got the pre-vote. Between equal logs, a witness goes last.
+	winsTie := request.FromWitness || !n.ranksBelow(request.From)
+	if isAsking && hasSameLog && winsTie {
 		return
 	}
 	if isAsking || e.early.isScheduled() {
@@ -293,16 +310,22 @@ func (n *Node) handleVoteRequest(now time.Duration, m *Message) {
 		}
 		n.becomeFollower(now, m.Term, peer{})
 	}
+	// The store counts too: a lost store and its replacement have the same id, and only one of them may get the vote.
+	votedForSender := n.hardState.Vote == m.From && n.hardState.VoteStore == m.FromStore
+	followsAnother := n.leader != (peer{}) && n.leader != m.sender()
 	switch {
 	case n.hardState.Lost:
+		// This server could help to elect a leader that lacks the entries which it has acknowledged and lost.
 		n.rejectVote(m, MessageVoteResponse, "this server has lost log entries")
 	case m.Term < n.hardState.Term:
 		n.rejectVote(m, MessageVoteResponse, "its term is old")
 	case !m.Forced && n.hasActivePromise(now):
+		// A forced request comes from a leadership transfer, for which the leader has given up its lease.
 		n.rejectVote(m, MessageVoteResponse, "the lease of a leader may still be valid")
-	case n.hardState.Vote != 0 && (n.hardState.Vote != m.From || n.hardState.VoteStore != m.FromStore):
+	case n.hardState.Vote != 0 && !votedForSender:
+		// A second vote could elect two leaders in one term (dissertation 3.4).
 		n.rejectVote(m, MessageVoteResponse, "already voted in this term")
-	case n.role == RoleLeader || n.leader != (peer{}) && n.leader != m.sender():
+	case n.role == RoleLeader || followsAnother:
 		n.rejectVote(m, MessageVoteResponse, "the term has a leader")
 	case !n.isLogUpToDate(m.LastIndex, m.LastTerm):
 		n.rejectVote(m, MessageVoteResponse, "its log is behind")
@@ -338,21 +361,31 @@ func (n *Node) adoptNewerTerm(now time.Duration, m *Message) bool {
 
 func (n *Node) handlePreVoteResponse(now time.Duration, m *Message) {
 	n.measurePreVote(now, m)
-	if m.Reject && n.adoptNewerTerm(now, m) {
+	granted := !m.Reject
+	// Only a rejection carries the voter's own term. A grant repeats the proposed term, which must not be adopted.
+	if !granted {
+		if n.adoptNewerTerm(now, m) {
+			return
+		}
+	}
+	if n.role != RolePreCandidate {
 		return
 	}
-	if n.role != RolePreCandidate || !m.Reject && m.Term != n.hardState.Term+1 {
-		return
+	if granted && m.Term != n.hardState.Term+1 {
+		return // The grant is late: it answers the proposal of another term.
 	}
-	n.election.recordVote(m.From, m.FromStore, !m.Reject)
-	n.election.fullPreVote = n.election.fullPreVote || !m.Reject && !m.FromWitness
+	n.election.recordVote(m.From, m.FromStore, granted)
+	if granted && !m.FromWitness {
+		n.election.fullPreVote = true
+	}
 	n.countPreVotes(now)
 }
 
 func (n *Node) countPreVotes(now time.Duration) {
 	if n.election.fullPreVote && n.quorum().isReached(func(v Member) bool { return n.election.hasVoted(v, true) }) {
 		// The server may have become ineligible since it sent the pre-vote requests.
-		if !n.canCampaign() && !n.mayCampaignStateless() && !n.mayCampaignAsWitness() {
+		isEligible := n.canCampaign() || n.mayCampaignStateless() || n.mayCampaignAsWitness()
+		if !isEligible {
 			n.becomeFollower(now, n.hardState.Term, peer{})
 			return
 		}
@@ -366,6 +399,7 @@ func (n *Node) handleVoteResponse(now time.Duration, m *Message) {
 	if n.adoptNewerTerm(now, m) {
 		return
 	}
+	// A vote counts only in its own term. The voter may have given its vote in this term to another candidate.
 	if n.role != RoleCandidate || m.Term != n.hardState.Term {
 		return
 	}
@@ -373,7 +407,8 @@ func (n *Node) handleVoteResponse(now time.Duration, m *Message) {
 	n.countVotes(now)
 }
 
-// countOwnVote counts the candidate's vote for itself once it is durable.
+// countOwnVote counts the candidate's vote for itself once it is durable. Before that, a restart would forget the vote,
+// and the server could vote again in the same term (dissertation 3.8).
 func (n *Node) countOwnVote(now time.Duration) {
 	if n.saves.pendingSeq(n.saves.hardStateSeq) == 0 && n.votedForItself() {
 		n.election.recordVote(n.config.ID, n.config.Store, true)

@@ -18,12 +18,15 @@ func (n *Node) acceptLeaderMessage(now time.Duration, m *Message) bool {
 		n.trace(Trace{Kind: TraceDropped, Server: m.From, Reason: "a second leader in one term"})
 		return false
 	}
-	if m.Term > n.hardState.Term || n.role != RoleFollower || n.leader != m.sender() {
+	followsSender := n.role == RoleFollower && n.leader == m.sender()
+	if m.Term > n.hardState.Term || !followsSender {
 		n.becomeFollower(now, m.Term, m.sender())
 	}
 	n.restartElectionTimer(now)
 	n.election.leaderMessageAt = now
 	n.election.campaignDelayed, n.election.leaderCommit = false, max(n.election.leaderCommit, m.Commit)
+	// Only a newly confirmed round renews the refusal of votes. A leader that can send but not receive would
+	// otherwise prevent elections for ever.
 	if m.Confirmed > n.election.confirmedRound {
 		n.election.leaderlessTimeouts = 0
 		n.election.confirmedRound = m.Confirmed
@@ -39,7 +42,10 @@ func (n *Node) handleHeartbeatRequest(now time.Duration, m *Message) {
 		return
 	}
 	n.learnTimeout(m.From, m.neededTimeout(), m.neededTimeout())
-	if term, ok := n.terms.termAt(m.PrevIndex); m.Commit > 0 && m.Commit == m.PrevIndex && ok && term == m.PrevTerm {
+	// A heartbeat names the entry at its commit index. If this log has that entry, all earlier entries match too (Log
+	// Matching, dissertation 3.5). Without that check, this server could commit the stale entries of another leader.
+	namesCommittedEntry := m.Commit > 0 && m.Commit == m.PrevIndex
+	if namesCommittedEntry && n.terms.has(m.PrevIndex, m.PrevTerm) {
 		n.commitTo(m.Commit)
 	}
 	response := Message{
@@ -72,10 +78,13 @@ func (n *Node) commitTo(index Index) {
 // other means than a Raft message. The call has no effect unless this server is a follower and has that entry. All
 // earlier entries then match too (Log Matching).
 func (n *Node) Committed(now time.Duration, index Index, term Term) {
-	if !n.beginInput(now) || n.role != RoleFollower || n.hardState.Lost || index <= n.commit {
+	if !n.beginInput(now) {
 		return
 	}
-	if own, ok := n.terms.termAt(index); ok && own == term {
+	if n.role != RoleFollower || n.hardState.Lost {
+		return
+	}
+	if index > n.commit && n.terms.has(index, term) {
 		n.commitTo(index)
 	}
 }
@@ -95,7 +104,7 @@ func (n *Node) handleAppendRequest(now time.Duration, m *Message) {
 	if m.PrevIndex > n.commit {
 		// Above the commit index, the previous entry must match. Committed entries need no check, even if they are
 		// compacted, because the leader is guaranteed to have them (Leader Completeness).
-		if term, ok := n.terms.termAt(m.PrevIndex); !ok || term != m.PrevTerm {
+		if !n.terms.has(m.PrevIndex, m.PrevTerm) {
 			n.rejectAppend(m)
 			return
 		}
@@ -116,7 +125,8 @@ func (n *Node) handleAppendRequest(now time.Duration, m *Message) {
 // mergeBlock appends the entries of b that the log does not have yet, and truncates conflicting entries first. It
 // returns false if an invariant was broken.
 func (n *Node) mergeBlock(m *Message, b Block) bool {
-	at := max(b.First(), n.commit+1)
+	at := max(b.First(), n.commit+1) // Committed entries need no comparison (Leader Completeness).
+	// Skip the entries that the log already has. Only a different term at the same index is a conflict (dissertation 3.5).
 	for at < b.Next() && at < n.terms.next {
 		term, ok := n.terms.termAt(at)
 		if ok && term == b.Term() {
@@ -156,9 +166,12 @@ func (n *Node) adoptMembership(m *Message, index Index) {
 // queueAck records that the log matches the leader's up to match. All appends of one turn share one response, which is
 // held until the log is durable up to match.
 func (n *Node) queueAck(m *Message, match Index) {
-	if n.pendingAck != nil && n.pendingAck.To == m.From && n.pendingAck.ToStore == m.FromStore && n.pendingAck.Term == n.hardState.Term {
-		n.pendingAck.Match = max(n.pendingAck.Match, match)
-		n.pendingAck.Round = max(n.pendingAck.Round, m.Round)
+	ack := n.pendingAck
+	// A match index is valid only for the leader and the term in which it was verified.
+	isForSender := ack != nil && ack.To == m.From && ack.ToStore == m.FromStore
+	if isForSender && ack.Term == n.hardState.Term {
+		ack.Match = max(ack.Match, match)
+		ack.Round = max(ack.Round, m.Round)
 		return
 	}
 	n.ackBuffer = Message{Type: MessageAppendResponse, To: m.From, ToStore: m.FromStore, Term: n.hardState.Term, Match: match, Round: m.Round}

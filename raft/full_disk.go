@@ -44,7 +44,10 @@ func (n *Node) hasFreeSpace(m Member) bool {
 		return true
 	}
 	p := n.leadership.progressOf(m.ID, m.Store)
-	return p != nil && !p.diskFull && !p.lostLog && n.clock.now-n.leadership.electedAt < n.timeoutMax()
+	if p == nil || p.diskFull || p.lostLog {
+		return false
+	}
+	return n.wasJustElected()
 }
 
 // canStoreEntries reports whether a voter has free space and keeps up, so that it can help to commit new entries. The
@@ -55,8 +58,15 @@ func (n *Node) canStoreEntries(m Member) bool {
 		return !n.diskFull && !n.isStorageHung()
 	}
 	p := n.leadership.progressOf(m.ID, m.Store)
-	return p != nil && !p.diskFull && n.isReachable(m) && p.match >= n.leadership.commitSamples.older &&
-		(len(p.inflight) == 0 || n.clock.now-p.progressedAt < n.memberTimeoutMax(p) || n.clock.now < p.congestedUntil)
+	if p == nil || p.diskFull || !n.isReachable(m) {
+		return false
+	}
+	if p.match < n.leadership.commitSamples.older {
+		return false
+	}
+	isAppendOverdue := len(p.inflight) > 0 && n.clock.now-p.progressedAt >= n.memberTimeoutMax(p)
+	isCongested := n.clock.now < p.congestedUntil // The link explains the delay then, not the disk.
+	return !isAppendOverdue || isCongested
 }
 
 // withholdsEntries reports whether the leader sends no new entries to a follower with a full disk. While the other voters
@@ -72,9 +82,14 @@ func (n *Node) withholdsEntries(p *progress) bool {
 func (n *Node) successorWithFreeSpace() *progress {
 	var best *progress
 	for _, p := range n.leadership.progress {
-		says := p.applied > 0
-		if says && !p.diskFull && n.isReadyToLead(p) && n.isEligibleSuccessor(p) && n.isConnected(p) && p.state == ProgressStream && p.match >= n.commit &&
-			(best == nil || p.priority > best.priority) {
+		reportsSpace := p.applied > 0 && !p.diskFull // Protocol 1 reports neither field.
+		hasCaughtUp := p.state == ProgressStream && p.match >= n.commit
+		if !reportsSpace || !hasCaughtUp {
+			continue
+		}
+		mayLead := n.isReadyToLead(p) && n.isEligibleSuccessor(p) && n.isConnected(p)
+		isBetter := best == nil || p.priority > best.priority
+		if mayLead && isBetter {
 			best = p
 		}
 	}
@@ -85,7 +100,12 @@ func (n *Node) successorWithFreeSpace() *progress {
 // until commands are refused, because the leader is the first to write every entry.
 func (n *Node) transferIfDiskFull() {
 	now := n.clock.now
-	if !n.diskFull || now < n.leadership.nextDiskFullTransferAt || n.membership().Changing() || !n.ownTermCommitted() {
+	isDue := n.diskFull && now >= n.leadership.nextDiskFullTransferAt
+	if !isDue {
+		return
+	}
+	// A transfer stops all appends, so it would hold up a membership change.
+	if n.membership().Changing() || !n.ownTermCommitted() {
 		return
 	}
 	if p := n.successorWithFreeSpace(); p != nil {

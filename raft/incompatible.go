@@ -9,7 +9,10 @@ func (n *Node) Bootstrap() Birth { return n.bootstrap.record }
 // application. If this leader is waiting for that peer to catch up as a new voter, it aborts the change with the given
 // reason instead of waiting for JoinTimeout.
 func (n *Node) Incompatible(now time.Duration, id ServerID, store StoreID, reason string) {
-	if !n.beginInput(now) || n.role != RoleLeader {
+	if !n.beginInput(now) {
+		return
+	}
+	if n.role != RoleLeader {
 		return
 	}
 	if p := n.leadership.progressOf(id, store); p != nil {

@@ -31,7 +31,9 @@ func (n *Node) checkInvariants() {
 	}
 	n.clock.previousTerm, n.clock.previousCommit = n.hardState.Term, n.commit
 	for _, p := range n.leadership.progress {
-		if p.match >= p.next || p.match > t.last() || p.inflightBytes < 0 || len(p.inflight) == 0 && p.inflightBytes != 0 {
+		isMatchInRange := p.match < p.next && p.match <= t.last()
+		hasLeakedBytes := len(p.inflight) == 0 && p.inflightBytes != 0
+		if !isMatchInRange || p.inflightBytes < 0 || hasLeakedBytes {
 			n.failInvariant("the progress of a follower is inconsistent")
 		}
 	}

@@ -25,16 +25,25 @@ func (n *Node) Lease(now time.Duration) (Index, bool) {
 }
 
 func (n *Node) currentLease() (Index, bool) {
-	if n.config.ClockDriftPPM == 0 || n.role != RoleLeader || n.leadership.leaseDisabled || !n.ownTermCommitted() {
+	l := &n.leadership
+	switch {
+	case n.config.ClockDriftPPM == 0 || n.role != RoleLeader:
 		return 0, false
+	case l.leaseDisabled:
+		return 0, false // A transfer has begun in this term, and voters elect its successor despite their promises.
+	case !n.ownTermCommitted():
+		return 0, false // The commit index may still be behind writes that an earlier leader has acknowledged.
 	}
-	return n.commit, n.clock.now < n.leadership.leaseEnd && n.leadership.confirmedRound >= n.leadership.firstRoundAfterPause
+	// Another leader may have been elected while this process was paused.
+	isConfirmedSincePause := l.confirmedRound >= l.firstRoundAfterPause
+	return n.commit, n.clock.now < l.leaseEnd && isConfirmedSincePause
 }
 
 // extendLease extends the lease after a quorum has confirmed the given heartbeat round. The lease is measured from basis,
 // the time at which an earlier round was confirmed. Voters promise to withhold their votes when they learn of that
 // confirmation, so no promise can have started before basis.
 func (n *Node) extendLease(round Round, basis time.Duration) {
+	// basis is zero if no round was confirmed between the election, or the last pause, and the start of this round.
 	if n.config.ClockDriftPPM == 0 || basis == 0 {
 		return
 	}
@@ -56,6 +65,7 @@ func (n *Node) extendLease(round Round, basis time.Duration) {
 			promise = min(promise, p.promise)
 		}
 	}
+	// A voter's clock may run faster than this one, and its promise then ends earlier.
 	promise -= time.Duration(float64(promise) * float64(n.config.ClockDriftPPM) / 1e6)
 	n.leadership.leaseEnd = max(n.leadership.leaseEnd, basis+promise)
 }

@@ -103,6 +103,7 @@ func NewNode(c Config, s State, now time.Duration) (*Node, error) {
 	// Start the request numbers at the current time in nanoseconds. That exceeds every number that an earlier Node in this
 	// process has used, because each request takes longer than a nanosecond.
 	n.forwarded.requestNumber = uint64(max(now, 0))
+	// Promises are not saved. Assume one, or this server could elect a leader while another still holds a lease.
 	n.election.promised, n.election.promisedAt = s.Hard.Term > 0 && !n.hasAlwaysBeenAlone(), now
 	if s.Hard.Lost {
 		n.trace(Trace{Kind: TraceRefusedByPeer, Server: c.ID, Refusal: RefusalLostLog})
@@ -122,6 +123,11 @@ func firstMembership(s State) MembershipAt {
 // validateState returns an error for a State that no correct log implementation could have loaded.
 func (n *Node) validateState(s State) error {
 	t := &n.terms
+	hasEntries := t.next > t.first
+	termsBeginAtFirst := len(t.runs) > 0 && t.runs[0].First == t.first && t.runs[0].Term != 0
+	// A server gets its first term and entry only after the bootstrap. A snapshot has a membership of its own.
+	hasTermOrEntry := s.Hard.Term > 0 || t.next > 1
+	hasFirstMembership := !s.Birth.IsZero() || !s.Snapshot.IsZero()
 	switch {
 	case t.first > t.next || t.first > s.Snapshot.Index+1:
 		return fmt.Errorf("raft: the log has the entries %d to %d, but the snapshot ends at %d: entries are missing", t.first, t.last(), s.Snapshot.Index)
@@ -129,15 +135,16 @@ func (n *Node) validateState(s State) error {
 		return fmt.Errorf("raft: entry %d was committed, but the log ends at %d", n.commit, t.last())
 	case t.next <= s.Snapshot.Index:
 		return fmt.Errorf("raft: the log ends at %d, before the snapshot at %d", t.last(), s.Snapshot.Index)
-	case t.next > t.first && (len(t.runs) == 0 || t.runs[0].First != t.first || t.runs[0].Term == 0):
+	case hasEntries && !termsBeginAtFirst:
 		return fmt.Errorf("raft: State.Trail does not begin at the first entry of the log (index %d)", t.first)
 	case t.lastTerm() > s.Hard.Term:
 		return fmt.Errorf("raft: the log ends in term %d, which is later than the saved term %d", t.lastTerm(), s.Hard.Term)
-	case len(s.Birth.Membership.Voters) == 0 && (t.next > 1 || s.Hard.Term > 0) && s.Snapshot.IsZero():
+	case hasTermOrEntry && !hasFirstMembership:
 		return fmt.Errorf("raft: the log has entries, but the bootstrap record is missing")
 	}
 	for k := 1; k < len(t.runs); k++ {
-		if t.runs[k].First <= t.runs[k-1].First || t.runs[k].Term <= t.runs[k-1].Term || t.runs[k].First >= t.next {
+		followsPrevious := t.runs[k].First > t.runs[k-1].First && t.runs[k].Term > t.runs[k-1].Term
+		if !followsPrevious || t.runs[k].First >= t.next {
 			return fmt.Errorf("raft: State.Trail is out of order: the term that starts at index %d cannot follow the term that starts at index %d", t.runs[k].First, t.runs[k-1].First)
 		}
 	}
@@ -176,7 +183,8 @@ func (n *Node) finishTurn() {
 // closeSave gives this turn's save its sequence number and moves it to out. It does nothing if the save is empty.
 func (n *Node) closeSave(out *Actions) {
 	s := &n.openSave
-	if n.fault != nil || (!n.hardStateDirty && !n.bootstrapDirty && len(s.Blocks) == 0 && s.Snapshot == nil) {
+	hasChanges := n.hardStateDirty || n.bootstrapDirty || len(s.Blocks) > 0 || s.Snapshot != nil
+	if n.fault != nil || !hasChanges {
 		return
 	}
 	if n.saves.lastIssued == n.saves.lastCompleted {
@@ -213,7 +221,10 @@ func (n *Node) pendingActions() *Actions { return &n.actionBuffers[n.currentBuff
 
 // Saved reports that every save up to seq is durable.
 func (n *Node) Saved(now time.Duration, seq SaveSeq) {
-	if !n.beginInput(now) || seq > n.saves.lastIssued {
+	if !n.beginInput(now) {
+		return
+	}
+	if seq > n.saves.lastIssued {
 		return
 	}
 	if seq > n.saves.lastCompleted {
@@ -262,9 +273,10 @@ func (n *Node) Propose(now time.Duration, kind Kind, count uint32, bytes int) (I
 	case n.isTransferringLeadership():
 		return 0, ErrTransferring
 	case n.uncommittedBytes() > 0 && n.uncommittedBytes()+bytes > n.config.UncommittedBytesMax:
+		// With nothing uncommitted, any size is accepted. A block above the limit could otherwise never be proposed.
 		return 0, ErrUncommittedFull
 	}
-	if count == 0 || count > 1 && kind != KindCommand {
+	if !kind.allowsCount(count) {
 		n.failInvariant("the proposal is empty, or has several entries of a kind that must be proposed alone")
 		return 0, ErrFault
 	}
@@ -290,7 +302,9 @@ func (n *Node) checkRestoreFinished(index Index) {
 	}
 	n.election.restoring = false
 	// The only member of a group that was written from a backup starts at once, like the first leader after a bootstrap.
-	if n.isOnlyMember() && n.hardState.Vote == 0 && n.snapshot.Index > 0 && n.snapshot.MembershipIndex == 0 {
+	startsFromSnapshot := n.snapshot.Index > 0 && n.snapshot.MembershipIndex == 0 // No membership entry precedes it.
+	hasVoted := n.hardState.Vote != 0
+	if n.isOnlyMember() && startsFromSnapshot && !hasVoted {
 		n.election.timeoutAt = n.clock.now
 	}
 	voters := n.membership().Voters
@@ -366,6 +380,7 @@ func (n *Node) truncate(from Index) {
 		}
 	}
 	n.openSave.Blocks = kept
+	// A membership is in force only while its entry is in the log (dissertation 4.1).
 	for len(n.memberships) > 1 && n.memberships[len(n.memberships)-1].Index >= from {
 		n.memberships = n.memberships[:len(n.memberships)-1]
 		n.reportMembershipChange()

@@ -65,12 +65,14 @@ type SnapshotDemand struct {
 // alive is a timeout: members that have not answered within it are ignored, so no snapshot is taken for a server that is down.
 func (n *Node) SnapshotDemand(now, alive time.Duration) (d SnapshotDemand) {
 	for _, p := range n.leadership.progress {
-		if !p.needsSnapshot() || n.usesStream(p) || !p.responded || now-p.respondedAt > alive || p.lostLog {
+		needsFile := p.needsSnapshot() && !n.usesStream(p)
+		if !needsFile || !p.isAlive(now, alive) {
 			continue
 		}
 		d.Behind, d.Index = d.Behind || p.state == ProgressSnapshot, max(d.Index, p.need.index)
-		if at := p.need.snapshot.Index; n.isDownloading(p) && (d.Downloading == 0 || at < d.Downloading) {
-			d.Downloading = at
+		isOldest := d.Downloading == 0 || p.need.snapshot.Index < d.Downloading
+		if n.isDownloading(p) && isOldest {
+			d.Downloading = p.need.snapshot.Index
 		}
 	}
 	return d
@@ -91,7 +93,8 @@ func (n *Node) TakingSnapshot() {
 // recordSnapshotRequest records whether a heartbeat response asks for a snapshot.
 func (n *Node) recordSnapshotRequest(p *progress, m *Message) {
 	switch {
-	case !n.config.SnapshotsOnDemand || m.Round < p.confirmedRound:
+	case !n.config.SnapshotsOnDemand:
+	case m.Round < p.confirmedRound: // A delayed response must not replace what a later one has reported.
 	case m.WitnessNeeds() != 0:
 		if m.WitnessNeeds() != p.need.index {
 			p.need = snapshotNeed{index: m.WitnessNeeds()}
@@ -127,7 +130,9 @@ func (n *Node) recordDownload(p *progress, meta SnapshotMeta, offset int64) {
 // recordFailedDownload ends the download of an older snapshot if a rejection reports that its file is gone or damaged,
 // so that the latest is offered. It moves the offset to the end, where a late chunk cannot revive the download.
 func (n *Node) recordFailedDownload(p *progress, m *Message) {
-	if m.WantSnapshot && m.PrevIndex == p.need.snapshot.Index && m.PrevIndex < n.snapshot.Index {
+	isFileUnusable := m.WantSnapshot && m.PrevIndex == p.need.snapshot.Index
+	hasNewerSnapshot := n.snapshot.Index > m.PrevIndex
+	if isFileUnusable && hasNewerSnapshot {
 		p.need.offset = p.need.snapshot.Size
 	}
 }
@@ -147,7 +152,10 @@ func (n *Node) requestedSnapshot(p *progress) SnapshotMeta {
 // replacesPointer reports whether meta replaces the current snapshot pointer, although both have the same index. In an
 // idle group, the pointer can alternate between a snapshot and a sync point (which has no file) without any new entry.
 func (n *Node) replacesPointer(meta SnapshotMeta) bool {
-	return n.config.SnapshotsOnDemand && meta.Index == n.snapshot.Index && !meta.Same(n.snapshot) && !n.election.restoring
+	if !n.config.SnapshotsOnDemand || n.election.restoring {
+		return false
+	}
+	return meta.Index == n.snapshot.Index && !meta.Same(n.snapshot)
 }
 
 // updateOffers offers the new snapshot to waiting members after the snapshot pointer has changed. If the pointer is now a
@@ -160,8 +168,14 @@ func (n *Node) updateOffers() {
 		if n.snapshot.IsSyncPoint() {
 			p.need = snapshotNeed{index: p.need.index}
 		}
-		offered := p.offeredSnapshot
-		if p.state == ProgressSnapshot && (n.snapshot.IsSyncPoint() || offered.IsSyncPoint() || offered.Index == n.snapshot.Index) {
+		if p.state != ProgressSnapshot {
+			continue
+		}
+		// The offer of an older file stays, so that its download can finish. Only these three cases change an offer.
+		isWithdrawn := n.snapshot.IsSyncPoint()
+		awaitsFile := p.offeredSnapshot.IsSyncPoint()
+		isReplaced := p.offeredSnapshot.Index == n.snapshot.Index
+		if isWithdrawn || awaitsFile || isReplaced {
 			p.snapshotBytesFetched = 0
 			n.offerSnapshot(p, n.snapshot)
 		}
@@ -171,7 +185,10 @@ func (n *Node) updateOffers() {
 // asksForSnapshot reports whether heartbeat responses must ask for a snapshot. With SnapshotsOnDemand, they stop asking
 // once one is installed. Otherwise the leader would keep or even take a snapshot throughout a long restore.
 func (n *Node) asksForSnapshot() bool {
-	return n.election.needSnapshot && (!n.config.SnapshotsOnDemand || n.election.installedIndex == 0)
+	if n.config.SnapshotsOnDemand && n.election.installedIndex != 0 {
+		return false
+	}
+	return n.election.needSnapshot
 }
 
 // A server that has lost its state may have the only complete log. It would then refuse its vote to every server that
@@ -187,13 +204,23 @@ const (
 
 // isStateless reports whether the state machine has had no state since the start, and no snapshot is being restored.
 func (n *Node) isStateless() bool {
-	return n.config.SnapshotsOnDemand && n.election.restoring && n.asksForSnapshot() && !n.Erased()
+	if !n.config.SnapshotsOnDemand {
+		return false
+	}
+	awaitsState := n.election.restoring && n.asksForSnapshot()
+	return awaitsState && !n.Erased() // An erased replica has no state either, but must start no election (erased.go).
 }
 
 // mayCampaignStateless reports whether a server without a state has waited long enough for others to be elected.
 func (n *Node) mayCampaignStateless() bool {
-	return n.isStateless() && n.switchingTo == 0 && n.election.leaderlessTimeouts >= statelessCampaignTimeouts &&
-		n.candidacy() == CandidacyRestoring && !n.isStorageHung()
+	if !n.isStateless() || n.election.leaderlessTimeouts < statelessCampaignTimeouts {
+		return false
+	}
+	if n.switchingTo != 0 {
+		return false // A stream is about to replace the state and the log.
+	}
+	// The missing state must be the only obstacle. CandidacyRestoring would hide a hung disk.
+	return n.candidacy() == CandidacyRestoring && !n.isStorageHung()
 }
 
 // isStatelessLeaderStuck reports whether a leader without a state must step down.

@@ -11,9 +11,12 @@ func (n *Node) CampaignDue(now time.Duration) bool {
 	case n.fault != nil || n.role == RoleLeader || n.quiet.on:
 		return false
 	case !n.bootstrapped:
-		return now >= n.bootstrap.retryAt && (!n.bootstrap.record.IsZero() || len(n.config.Founders) > 0)
+		waitsToJoin := n.bootstrap.record.IsZero() && len(n.config.Founders) == 0
+		return now >= n.bootstrap.retryAt && !waitsToJoin
+	case now < n.electionDueAt():
+		return false
 	}
-	return now >= n.electionDueAt() && (n.canCampaign() || n.mayCampaignStateless() || n.needsRemovalProbe())
+	return n.canCampaign() || n.mayCampaignStateless() || n.needsRemovalProbe()
 }
 
 // HoldCampaign postpones an election that is due if hold is true, and allows it again if hold is false. Meanwhile the
@@ -98,7 +101,11 @@ func (n *Node) startPacedRound() {
 // be sent to every connected member immediately.
 func (n *Node) mayPaceRound() bool {
 	l := &n.leadership
-	if !n.busy || len(n.openSave.Blocks) == 0 || l.heartbeatDue || l.confirmedRound < l.round || l.transfer != nil {
+	if !n.busy || len(n.openSave.Blocks) == 0 {
+		return false
+	}
+	awaitsConfirmation := l.confirmedRound < l.round
+	if l.heartbeatDue || awaitsConfirmation || l.transfer != nil {
 		return false
 	}
 	for _, p := range l.progress {
@@ -111,7 +118,12 @@ func (n *Node) mayPaceRound() bool {
 
 // takesNewEntries reports whether this turn sends entries to a member.
 func (n *Node) takesNewEntries(p *progress) bool {
-	return p.state == ProgressStream && p.next >= n.cacheFirst && p.next < n.sendLimit(p) && !p.isWindowFull(&n.config)
+	isCached := p.next >= n.cacheFirst // Older entries must first be read from the log.
+	if p.state != ProgressStream || !isCached {
+		return false
+	}
+	hasEntriesToSend := p.next < n.sendLimit(p)
+	return hasEntriesToSend && !p.isWindowFull(&n.config)
 }
 
 // gridSteps is the number of times in a heartbeat interval at which a server's additional groups send their heartbeats.
@@ -129,9 +141,13 @@ func (n *Node) onGrid(at time.Duration) time.Duration {
 // entries. Until then, it need not learn that a save has finished or that a heartbeat was answered.
 func (n *Node) AwaitsAcknowledgement() bool {
 	l := &n.leadership
-	if n.role != RoleLeader || n.commit >= n.terms.last() || len(l.reads) > 0 || l.transfer != nil {
+	if n.role != RoleLeader || n.commit >= n.terms.last() {
 		return false
 	}
+	if len(l.reads) > 0 || l.transfer != nil {
+		return false // A heartbeat response can answer a read, or advance a transfer.
+	}
+	// Test whether the leader's own save could complete a quorum. The leader is the voter for which p is nil.
 	return !n.quorum().isReached(func(m Member) bool {
 		p := l.progressOf(m.ID, m.Store)
 		return p == nil || p.match > n.commit

@@ -57,11 +57,10 @@ func (n *Node) PlanMembership(now time.Duration, c MembershipChange) (Membership
 			end = m.withoutChange()
 			plan.Stages = []Membership{end}
 		}
-	case err == nil && wanted.IsZero() || m.Changing():
-		if m.Changing() {
-			plan.Stages = m.remainingStages()
-			end = m.finalStage()
-		}
+	case m.Changing(): // The plan shows the rest of the change in progress.
+		plan.Stages = m.remainingStages()
+		end = m.finalStage()
+	case err == nil && wanted.IsZero(): // The change is already made.
 	default:
 		if wanted.IsZero() { // The change was refused. The plan still shows its stages if they can be computed.
 			if wanted, err = m.After(c.Changes); err != nil {

@@ -148,12 +148,39 @@ func (p *progress) startStreaming(now time.Duration) {
 // mayPrecedeProbe reports whether an append of this round may have been sent before the latest probe. Its rejection
 // says nothing about that probe, and can still arrive after a heartbeat response has ended the Probe state.
 func (p *progress) mayPrecedeProbe(round Round) bool {
-	return round < p.probeRound || round == p.probeRound && round == p.checkRound
+	if round != p.probeRound {
+		return round < p.probeRound
+	}
+	return round == p.checkRound // An empty append of Node.checkArrival was sent in the same round as the probe.
+}
+
+// isStaleRejection reports whether a rejection in the Probe or Stream state answers an append that no longer matters.
+// Acting on it would send entries again that have arrived or are on their way.
+func (p *progress) isStaleRejection(m *Message) bool {
+	if m.PrevIndex <= p.match {
+		return true // The member has acknowledged the rejected index.
+	}
+	if p.state == ProgressStream {
+		return p.mayPrecedeProbe(m.Round)
+	}
+	rejectsProbe := m.PrevIndex == p.next-1
+	// Node.checkArrival has asked for the probe's last entry in a later round, and the member lacks it.
+	rejectsCheck := p.probeSent && m.PrevIndex == p.lastSent() && m.Round > p.probeRound
+	return !rejectsProbe && !rejectsCheck
+}
+
+// needsProbe reports whether the leader must send an append, even an empty one, to find out where the logs match.
+func (p *progress) needsProbe() bool { return p.state == ProgressProbe && !p.probeSent }
+
+// isAlive reports whether the member has responded within the timeout, and has not lost its log.
+func (p *progress) isAlive(now, timeout time.Duration) bool {
+	return p.responded && now-p.respondedAt <= timeout && !p.lostLog
 }
 
 // reportedState returns the state for Status. A member whose appends are in doubt counts as being probed.
 func (p *progress) reportedState() ProgressState {
-	if p.state == ProgressStream && (p.lossReported || p.disconnected) {
+	isInDoubt := p.lossReported || p.disconnected
+	if p.state == ProgressStream && isInDoubt {
 		return ProgressProbe
 	}
 	return p.state

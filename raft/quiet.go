@@ -127,18 +127,24 @@ func (n *Node) IdleAt() time.Duration {
 // when this Node wakes.
 func (n *Node) Sleep(now time.Duration, link func(Member) LinkState) (sleeps []Sleep, quiet bool) {
 	l := &n.leadership
-	if !n.beginInput(now) || now < n.IdleAt() || n.saves.lastIssued > n.saves.lastCompleted || !n.isLeaderSettled() {
+	if !n.beginInput(now) {
+		return nil, false
+	}
+	isSaving := n.saves.lastIssued > n.saves.lastCompleted
+	if now < n.IdleAt() || isSaving || !n.isLeaderSettled() {
 		return nil, false
 	}
 	l.idle.learnerAt = Never
 	for _, p := range l.progress {
 		state := link(p.member)
-		p.asleep = state == LinkUp && p.confirmedRound >= l.idle.round && n.isMemberSettled(p)
+		hasAnsweredSinceWork := p.confirmedRound >= l.idle.round
+		lacksMembership := p.match < max(1, n.memberships[len(n.memberships)-1].Index)
+		p.asleep = state == LinkUp && hasAnsweredSinceWork && n.isMemberSettled(p)
 		switch {
 		case p.asleep:
 		case !n.isAbsent(p, state):
 			return nil, false
-		case p.match < max(1, n.memberships[len(n.memberships)-1].Index) && !n.membership().IsVoter(p.member.ID, p.member.Store):
+		case lacksMembership && !n.membership().IsVoter(p.member.ID, p.member.Store):
 			// Wake up later to contact this learner, whose log may not list it as a member yet. Any other member makes
 			// contact itself when it returns, by asking for pre-votes.
 			l.idle.learnerAt = now + learnerRetryTimeouts*n.timeoutMax()
@@ -164,18 +170,28 @@ func (n *Node) isLeaderSettled() bool {
 	l, at := &n.leadership, &n.memberships[len(n.memberships)-1]
 	switch {
 	case n.commit < n.terms.last() || n.executedIndex() < n.commit || len(l.reads) > 0:
-		return false
+		return false // Entries or reads are still open.
 	case at.Membership.Changing() || l.reportedChangeIndex != at.Index || l.repeatChangeReport:
+		return false // A membership change is in progress, or its end has not been reported.
+	case n.isTransferringLeadership() || n.isStorageHung():
 		return false
 	}
-	return !n.isTransferringLeadership() && !n.isStorageHung() && (!n.diskFull || n.successorWithFreeSpace() == nil)
+	owesTransfer := n.diskFull && n.successorWithFreeSpace() != nil
+	return !owesTransfer
 }
 
 // isMemberSettled reports whether a member has saved and executed everything that it will be sent.
 func (n *Node) isMemberSettled(p *progress) bool {
-	complete := p.match == n.terms.last() || p.match > 0 && p.diskFull && n.withholdsEntries(p)
-	// Checking p.applied also excludes a member without a usable state, because such a member always reports index 1.
-	return complete && p.applied >= p.match && !p.needsSnapshot() && !p.lostLog && p.removalIndex == 0
+	if p.needsSnapshot() || p.lostLog || p.removalIndex != 0 {
+		return false
+	}
+	if p.applied < p.match {
+		return false // This also excludes a member without a usable state, because such a member always reports index 1.
+	}
+	if p.match == n.terms.last() {
+		return true
+	}
+	return p.match > 0 && n.withholdsEntries(p) // A member with a full disk gets no more entries.
 }
 
 // isAbsent reports whether a member is unreachable, so that the leader may go quiet without it. It is false for a member that
@@ -193,8 +209,11 @@ func (n *Node) isAbsent(p *progress, link LinkState) bool {
 
 func (n *Node) isQuorumAsleep() bool {
 	return n.quorum().isReached(func(m Member) bool {
+		if n.isSelf(m) {
+			return true
+		}
 		p := n.leadership.progressOf(m.ID, m.Store)
-		return n.isSelf(m) || p != nil && p.asleep
+		return p != nil && p.asleep
 	})
 }
 
@@ -212,15 +231,20 @@ func (n *Node) FollowSleep(now time.Duration, s Sleep) bool {
 	return true
 }
 
+// matchesSleep reports whether this follower is in the state that its leader assumes. A quiet follower sends no
+// heartbeat responses, so the leader would never learn of a difference.
 func (n *Node) matchesSleep(s *Sleep) bool {
-	if n.role != RoleFollower || s.Term != n.hardState.Term || n.leader != (peer{s.Peer.ID, s.Peer.Store}) {
+	followsSender := n.role == RoleFollower && n.leader == peer{s.Peer.ID, s.Peer.Store}
+	if !followsSender || s.Term != n.hardState.Term {
 		return false
 	}
 	// Compare the priority only if this server can lead, because it reports none otherwise.
 	if s.Priority != n.config.Priority && n.canCampaign() {
 		return false
 	}
-	return s.Index == n.terms.last() && n.executedIndex() >= s.Index && s.Full == n.diskFull && !n.hardState.Lost
+	hasAssumedLog := s.Index == n.terms.last() && !n.hardState.Lost
+	hasExecutedLog := n.executedIndex() >= s.Index
+	return hasAssumedLog && hasExecutedLog && s.Full == n.diskFull
 }
 
 // KeepQuiet tells a quiet Node the time and its latest contacts with peers. Call it first in each turn of a quiet Node.
@@ -296,7 +320,8 @@ func (n *Node) Restless() bool {
 // priorityTransferAt returns when a quiet leader must wake to transfer leadership to a preferred server, or Never.
 func (n *Node) priorityTransferAt() time.Duration {
 	for _, p := range n.leadership.progress {
-		if p.asleep && p.priority > n.config.Priority && !p.diskFull && n.isEligibleSuccessor(p) {
+		isPreferred := p.priority > n.config.Priority && !p.diskFull
+		if p.asleep && isPreferred && n.isEligibleSuccessor(p) {
 			return n.leadership.nextPriorityTransferAt
 		}
 	}

@@ -61,7 +61,9 @@ func (n *Node) ReadIndex(now time.Duration, id ReadID) error {
 func (n *Node) hasRecentQuorum(now time.Duration) bool {
 	l := &n.leadership
 	minimum, _ := n.timerBounds()
-	return n.role == RoleLeader && l.confirmedRound >= l.firstRoundAfterPause && l.confirmedRound > 0 && now-l.quorumContactAt < minimum
+	isConfirmedSincePause := l.confirmedRound > 0 && l.confirmedRound >= l.firstRoundAfterPause
+	isRecent := now-l.quorumContactAt < minimum
+	return n.role == RoleLeader && isConfirmedSincePause && isRecent
 }
 
 // ownTermCommitted reports whether an entry of the leader's own term is committed. Until then, the leader serves no
@@ -78,10 +80,12 @@ func (n *Node) OverlapsReadRounds() bool {
 // round, or if the leader must first receive a response.
 func (n *Node) readRoundAt() time.Duration {
 	l := &n.leadership
+	// Reads get their rounds in the order of their arrival, so it is enough to look at the last one.
+	needsRound := len(l.reads) > 0 && l.reads[len(l.reads)-1].round == 0
 	switch {
-	case len(l.reads) == 0 || l.reads[len(l.reads)-1].round != 0 || !n.ownTermCommitted():
+	case !needsRound || !n.ownTermCommitted():
 		return Never
-	case l.readRound <= l.confirmedRound:
+	case l.readRound <= l.confirmedRound: // No round for reads is in flight.
 		return n.clock.now
 	case n.OverlapsReadRounds():
 		return l.readRoundSentAt + max(l.roundTrip/roundsPerTrip, roundGapMin)
@@ -99,6 +103,8 @@ func (n *Node) startRound() {
 	narrow := n.mayNarrowRound()
 	l.round++
 	l.unconfirmedRounds = append(l.unconfirmedRounds, sentRound{round: l.round, sentAt: now, leaseStart: l.confirmedAt})
+	// A read gets a round that starts after its arrival. An earlier round could be confirmed although another leader has
+	// acknowledged a write since (dissertation 6.4).
 	if n.ownTermCommitted() {
 		for k := range l.reads {
 			if l.reads[k].round == 0 {
@@ -123,7 +129,8 @@ func (n *Node) startRound() {
 	for _, p := range l.progress {
 		// An append carries the round too. Its response waits for the member's disk, which must not delay a read.
 		carried := l.woken && len(l.reads) == 0 && n.takesNewEntries(p)
-		if !carried && (!narrow || p.answeredFirst) {
+		isInRound := !narrow || p.answeredFirst
+		if isInRound && !carried {
 			n.sendHeartbeat(p)
 		}
 	}
@@ -135,9 +142,17 @@ func (n *Node) startRound() {
 // (design/reads.md#rounds). A member that has forwarded a read needs its heartbeat, to learn the commit index.
 func (n *Node) mayNarrowRound() bool {
 	l := &n.leadership
-	follows := l.readRound == l.round && l.confirmedRound == l.round && n.clock.now-l.readRoundSentAt < narrowRoundWait
-	return follows && !l.heartbeatDue && l.roundTrip < distantRoundTrip &&
-		!slices.ContainsFunc(l.reads, func(r pendingRead) bool { return r.requester != peer{} })
+	followsConfirmedReadRound := l.readRound == l.round && l.confirmedRound == l.round
+	switch {
+	case !followsConfirmedReadRound || n.clock.now-l.readRoundSentAt >= narrowRoundWait:
+		return false // Rounds are narrow only under steady reads.
+	case l.heartbeatDue:
+		return false // A member that gets no regular heartbeats would start an election.
+	case l.roundTrip >= distantRoundTrip:
+		return false // The round might not be confirmed within narrowRoundWait.
+	}
+	isForwarded := func(r pendingRead) bool { return r.requester != peer{} }
+	return !slices.ContainsFunc(l.reads, isForwarded)
 }
 
 // widenAt returns when an unconfirmed narrow round is repeated with all members, or Never.
@@ -158,10 +173,12 @@ func (n *Node) sendHeartbeat(p *progress) {
 	if p.timedRound == 0 {
 		p.timedRound, p.timedAt = m.Round, n.clock.now
 	}
+	// Past its match index, the member may have stale entries of another leader, which it must not commit.
 	if commit := min(n.commit, p.match); commit > 0 {
 		if term, ok := n.terms.termAt(commit); ok {
 			m.Commit, m.PrevIndex, m.PrevTerm = commit, commit, term
-			if p.removalIndex != 0 && commit >= p.removalIndex && p.removalRound == 0 {
+			commitsRemoval := p.removalIndex != 0 && commit >= p.removalIndex
+			if commitsRemoval && p.removalRound == 0 {
 				p.removalRound = m.Round
 			}
 		}
@@ -187,10 +204,13 @@ func (n *Node) handleHeartbeatResponse(now time.Duration, m *Message) {
 		p.kindMax = m.KindMax
 	}
 	n.recordRoundResponse(p, m.Round)
-	if m.Match > p.match || p.state == ProgressProbe && m.Match+1 >= p.next && m.Match > 0 {
+	reportsMatch := m.Match > 0 // Zero means that the member's log does not end in this term.
+	endsProbe := reportsMatch && p.state == ProgressProbe && m.Match+1 >= p.next
+	if m.Match > p.match || endsProbe {
 		n.updateMatch(now, p, m) // The response to an append was lost or has not arrived yet.
 	}
-	if p.awaitsAnswer() && m.LastTerm == n.hardState.Term && m.LastIndex > p.match {
+	hasUnacknowledgedEntries := m.LastTerm == n.hardState.Term && m.LastIndex > p.match
+	if p.awaitsAnswer() && hasUnacknowledgedEntries {
 		p.recordArrival(now) // Entries wait for the member's disk.
 	}
 	n.recordSnapshotRequest(p, m)
@@ -212,7 +232,9 @@ func (n *Node) handleHeartbeatResponse(now time.Duration, m *Message) {
 
 // recordRoundResponse records that a member has answered a heartbeat round.
 func (n *Node) recordRoundResponse(p *progress, round Round) {
-	if round <= p.confirmedRound || round > n.leadership.round || p.lostLog {
+	isNew := round > p.confirmedRound
+	wasSent := round <= n.leadership.round // A higher number would confirm reads that have not arrived yet.
+	if !isNew || !wasSent || p.lostLog {
 		return
 	}
 	p.confirmedRound = round

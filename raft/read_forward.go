@@ -42,7 +42,8 @@ func (n *Node) sendForwardedReads() {
 		return
 	}
 	a.inflight, a.waiting = n.expireReads(a.inflight), n.expireReads(a.waiting)
-	if n.leader == (peer{}) || len(a.inflight) > 0 && now < n.readRetryAt() {
+	awaitsResponse := len(a.inflight) > 0 && now < n.readRetryAt()
+	if n.leader == (peer{}) || awaitsResponse {
 		return
 	}
 	if len(a.inflight) == 0 {
@@ -109,7 +110,10 @@ const readRequestsPerMemberMax = 4
 
 // handleReadIndexRequest queues a member's request together with the leader's own reads.
 func (n *Node) handleReadIndexRequest(now time.Duration, m *Message) {
-	if n.adoptNewerTerm(now, m) || n.role != RoleLeader || m.Term < n.hardState.Term {
+	if n.adoptNewerTerm(now, m) {
+		return
+	}
+	if n.role != RoleLeader || m.Term < n.hardState.Term {
 		return
 	}
 	if n.leadership.progressOf(m.From, m.FromStore) == nil {
@@ -140,7 +144,9 @@ func (n *Node) handleReadIndexRequest(now time.Duration, m *Message) {
 // earlier process run is ignored.
 func (n *Node) handleReadIndexResponse(m *Message) {
 	a := &n.forwarded
-	if m.Run != n.config.Run || m.readNumber() != a.requestNumber || len(a.inflight) == 0 {
+	// The index for an earlier request may miss writes that were acknowledged before the current reads arrived.
+	answersLatestRequest := m.Run == n.config.Run && m.readNumber() == a.requestNumber
+	if !answersLatestRequest || len(a.inflight) == 0 {
 		return
 	}
 	for _, r := range a.inflight {

@@ -125,14 +125,20 @@ func (n *Node) Successor(to ServerID) (id ServerID, ready bool) {
 // from earlier terms.
 func (n *Node) CanServe() bool {
 	_, hangs := n.Hung()
-	return n.role == RoleLeader && !hangs && n.ownTermCommitted() && n.executedIndex() >= n.leadership.noopIndex
+	if n.role != RoleLeader || hangs {
+		return false
+	}
+	return n.ownTermCommitted() && n.executedIndex() >= n.leadership.noopIndex
 }
 
 // ExcuseApplyLag tells a leader that its state machine is in a call that a successor would have to repeat. A machine that
 // hangs or is behind then causes no transfer for an election timeout, which leaves it time to catch up after the call.
 // Call it in each turn while the call lasts.
 func (n *Node) ExcuseApplyLag(now time.Duration) {
-	if n.beginInput(now) && n.role == RoleLeader {
+	if !n.beginInput(now) {
+		return
+	}
+	if n.role == RoleLeader {
 		n.leadership.applyLagExcusedUntil = n.clock.now + n.hangTimeout()
 	}
 }
@@ -191,7 +197,9 @@ func (n *Node) delayCampaignIfBehind(now time.Duration) bool {
 	e := &n.election
 	executed, known := n.executedIndex(), max(n.commit, e.leaderCommit)
 	done := executed - min(executed, e.executedAtTimerStart)
-	if e.campaignDelayed || len(n.membership().Voters) == 1 || known <= executed+done {
+	isOnlyVoter := len(n.membership().Voters) == 1
+	hasLargeBacklog := known > executed+done
+	if e.campaignDelayed || isOnlyVoter || !hasLargeBacklog {
 		return false
 	}
 	n.restartElectionTimer(now)

@@ -46,10 +46,18 @@ func (n *Node) refusalStatus() Refused {
 			return n.refusal
 		}
 		return Refused{By: n.config.ID, Reason: RefusalLostLog}
-	case n.refusal.Reason.yieldsToRemoval() && (n.isRemovedByOwnLog() && !n.isJoining() || n.hasRemovalNotice()):
+	case n.refusal.Reason.yieldsToRemoval() && n.knowsOwnRemoval():
 		return Refused{By: n.config.ID, Reason: RefusalRemoved}
 	}
 	return n.refusal
+}
+
+// knowsOwnRemoval reports whether a peer's notice or this server's own log shows that the server was removed.
+func (n *Node) knowsOwnRemoval() bool {
+	if n.hasRemovalNotice() {
+		return true
+	}
+	return n.isRemovedByOwnLog() && !n.isJoining() // The log of a joining server does not list it either.
 }
 
 // yieldsToRemoval reports whether Status should report a removal instead of r. For example, lost entries no longer
@@ -66,14 +74,22 @@ func (r Refusal) yieldsToLeader() bool {
 // isJoining reports whether this server is being added to the group. Either it has only a bootstrap record that does
 // not list it, or it is receiving the log and has not reached the entry that adds it.
 func (n *Node) isJoining() bool {
-	return n.memberships[len(n.memberships)-1].Index == 0 && !n.wasMember || n.isCatchingUpToJoin()
+	hasOnlyInitialMembership := n.memberships[len(n.memberships)-1].Index == 0
+	if hasOnlyInitialMembership && !n.wasMember {
+		return true
+	}
+	return n.isCatchingUpToJoin()
 }
 
 // isCatchingUpToJoin reports whether a leader is replicating to this server although the server has not been a member
 // in this process run. The leader must have sent a message within the election timeout, because a single delayed
 // message from an old leader can arrive even after a restart.
 func (n *Node) isCatchingUpToJoin() bool {
-	return !n.wasMember && n.leader != (peer{}) && n.clock.now < n.election.timerEnd() && n.isRemovedByOwnLog()
+	if n.wasMember {
+		return false
+	}
+	hasRecentLeader := n.leader != (peer{}) && n.clock.now < n.election.timerEnd()
+	return hasRecentLeader && n.isRemovedByOwnLog()
 }
 
 // isRemovedByOwnLog reports whether the latest membership in this server's log is committed and does not include the

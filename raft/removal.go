@@ -8,7 +8,12 @@ type Mark struct {
 	Index Index
 }
 
-func (m Mark) less(o Mark) bool { return m.Term < o.Term || m.Term == o.Term && m.Index < o.Index }
+func (m Mark) less(o Mark) bool {
+	if m.Term != o.Term {
+		return m.Term < o.Term
+	}
+	return m.Index < o.Index
+}
 
 // A server learns of its removal from its own log. If it was down at the time, it learns from any peer that has a
 // committed membership without it. The server then stops campaigning but keeps running. A later membership can make it
@@ -36,8 +41,15 @@ func (n *Node) handleRemovalNotice(m *Message) {
 	told, at := Mark{Term: m.LastTerm, Index: m.LastIndex}, n.memberships[len(n.memberships)-1]
 	_, in := at.Membership.Find(n.config.ID, n.config.Store)
 	own := n.markOf(at)
-	if n.role == RoleLeader || told.less(own) || in && told == own || !n.reportedRemoval.less(told) {
+	switch {
+	case n.role == RoleLeader:
 		return
+	case told.less(own):
+		return // A later membership may have added this server, which would then wrongly stop campaigning.
+	case told == own && in:
+		return // The notice names the local membership, which includes this server.
+	case !n.reportedRemoval.less(told):
+		return // This server already has that notice, or a newer one.
 	}
 	n.reportedRemoval = told
 	n.trace(Trace{Kind: TraceRefusedByPeer, Server: m.From, Refusal: RefusalRemoved})
@@ -73,6 +85,7 @@ func (n *Node) notifyIfRemoved(m *Message) {
 			break
 		}
 	}
+	// A notice must name a committed membership entry. The initial membership has none, and has removed nobody.
 	if k < 0 || n.memberships[k].Index == 0 {
 		return
 	}
@@ -87,8 +100,13 @@ func (n *Node) notifyIfRemoved(m *Message) {
 // servers that start no elections: learners, former voters, witnesses, and servers that wait for a snapshot. Without
 // asking, they would never learn that they were removed while they were down.
 func (n *Node) needsRemovalProbe() bool {
-	return n.bootstrapped && !n.hardState.Lost && !n.isRemovedByOwnLog() && !n.hasRemovalNotice() &&
-		(!n.mayLead() || n.election.needSnapshot || n.config.Witness)
+	if !n.bootstrapped || n.hardState.Lost {
+		return false
+	}
+	if n.isRemovedByOwnLog() || n.hasRemovalNotice() {
+		return false // The server already knows the answer.
+	}
+	return !n.mayLead() || n.election.needSnapshot || n.config.Witness
 }
 
 // sendRemovalProbe sends pre-vote requests only to provoke a removal notice. The server does not become a

@@ -38,14 +38,19 @@ func (r Repair) Next(at MembershipAt, moved bool, refused error) RepairStep {
 	has := func(store StoreID) bool {
 		return slices.ContainsFunc(m.Members(), func(one Member) bool { return one.ID == r.Server && one.Store == store })
 	}
-	switch {
-	case !moved && has(r.Old) && !m.Changing() && refused == nil:
+	if !moved {
+		switch {
+		case !has(r.Old):
+			return RepairStop // An operator may have replaced or removed the damaged store already.
+		case m.Changing() || refused != nil:
+			return RepairWait
+		}
 		return RepairMove
-	case !moved && has(r.Old):
-		return RepairWait
-	case moved && has(r.New) && !m.Changing():
+	}
+	switch {
+	case has(r.New) && !m.Changing(): // A change in progress may still be aborted.
 		return RepairDone
-	case moved && (has(r.Old) || has(r.New)):
+	case has(r.Old) || has(r.New):
 		return RepairReplace
 	}
 	return RepairStop

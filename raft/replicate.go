@@ -165,8 +165,8 @@ func (n *Node) maybeCommit() {
 	if index <= n.commit {
 		return
 	}
-	if term, ok := n.terms.termAt(index); !ok || term != n.hardState.Term {
-		return
+	if !n.terms.has(index, n.hardState.Term) {
+		return // An entry of an older term is committed only together with a later one of this term.
 	}
 	if !q.majorityHasReached(uint64(index), value) {
 		n.failInvariant("an entry was committed without a quorum")
@@ -181,12 +181,16 @@ func (n *Node) replicate(p *progress) {
 		return
 	}
 	limit := max(n.sendLimit(p), p.next)
-	for limit > p.next || !p.probeSent && p.state == ProgressProbe {
-		if p.fillSeq != 0 || p.probeSent || p.isWindowFull(&n.config) {
+	for limit > p.next || p.needsProbe() {
+		awaitsFill := p.fillSeq != 0
+		if awaitsFill || p.probeSent || p.isWindowFull(&n.config) {
 			return
 		}
+		// An append needs its first entry, and the term of the entry before it.
 		prevTerm, ok := n.terms.termAt(p.next - 1)
-		if !ok || p.next < n.terms.first || p.next == 1 && n.snapshotFirst {
+		isCompacted := !ok || p.next < n.terms.first
+		beginsWithSnapshot := p.next == 1 && n.snapshotFirst
+		if isCompacted || beginsWithSnapshot {
 			n.switchToSnapshot(p)
 			return
 		}
@@ -303,7 +307,10 @@ func (n *Node) requestFill(p *progress, limit Index) {
 func (n *Node) Filled(
 	now time.Duration, to ServerID, store StoreID, seq uint64, result FillResult, next Index, bytes int,
 ) (m Message, send bool) {
-	if !n.beginInput(now) || n.role != RoleLeader {
+	if !n.beginInput(now) {
+		return m, false
+	}
+	if n.role != RoleLeader {
 		return m, false
 	}
 	now = n.clock.now
@@ -321,6 +328,7 @@ func (n *Node) Filled(
 		n.switchToSnapshot(p)
 		return m, false
 	case result != FillRead || next <= first || next > n.sendLimit(p):
+		// Nothing was read, or the limit has fallen during the read, so that the member may not get these entries now.
 		p.fillRetryAt = now + stallHeartbeats*n.config.HeartbeatInterval
 		return m, false
 	}
@@ -336,6 +344,7 @@ func (n *Node) acceptResponse(now time.Duration, m *Message) *progress {
 	if n.adoptNewerTerm(now, m) {
 		return nil
 	}
+	// A response from an earlier term says nothing about this term: another leader may have replaced the entries since.
 	if n.role != RoleLeader || m.Term < n.hardState.Term {
 		return nil
 	}
@@ -379,11 +388,15 @@ func (n *Node) handleAppendResponse(now time.Duration, m *Message) {
 // whichever connection carried it. Run ids cannot show this: they have no order, and messages from an old process can
 // arrive after those from the new one.
 func (n *Node) detectLostLog(p *progress, m *Message) bool {
-	short := m.LastIndex < p.match || m.Type == MessageHeartbeatResponse && m.LastTerm < p.matchTerm
-	if !p.lostLog && (m.Round <= p.matchRound || !short) {
-		return false
-	}
 	if !p.lostLog {
+		if m.Round <= p.matchRound {
+			return false // The response may be older than the acknowledgement.
+		}
+		endsBeforeMatch := m.LastIndex < p.match
+		endsInOlderTerm := m.Type == MessageHeartbeatResponse && m.LastTerm < p.matchTerm // Append responses omit LastTerm.
+		if !endsBeforeMatch && !endsInOlderTerm {
+			return false
+		}
 		p.lostLog = true
 		n.trace(Trace{Kind: TraceLostLog, Server: m.From, Index: m.LastIndex})
 	}
@@ -404,13 +417,16 @@ func (n *Node) updateMatch(now time.Duration, p *progress, m *Message) {
 	}
 	switch p.state {
 	case ProgressProbe:
-		if m.Match+1 >= p.next {
+		if m.Match+1 >= p.next { // The logs match up to the entry before the next one to send.
 			p.startStreaming(now)
 			n.traceProgress(p)
 		}
 	case ProgressSnapshot:
-		// A member acknowledges a stream late, so a newer one may be on offer by then.
-		if m.Match >= p.offeredSnapshot.Index || news && p.stream.accepted && m.Match >= n.terms.first {
+		hasOfferedSnapshot := m.Match >= p.offeredSnapshot.Index
+		// A member acknowledges a stream late, so a newer one may be on offer by then. The earlier stream is enough if
+		// the log still continues from it.
+		hasEarlierStream := news && p.stream.accepted && m.Match >= n.terms.first
+		if hasOfferedSnapshot || hasEarlierStream {
 			if n.usesStream(p) {
 				// The member's request is older than this response. If it still needs a stream, it asks again.
 				p.need.index = 0
@@ -433,9 +449,7 @@ func (n *Node) handleReject(p *progress, m *Message) {
 		n.handleFailedFetch(p, m)
 		return
 	}
-	answersCheck := p.probeSent && m.PrevIndex == p.lastSent() && m.Round > p.probeRound
-	stale := m.PrevIndex <= p.match || p.state == ProgressProbe && m.PrevIndex != p.next-1 && !answersCheck
-	if stale || p.state == ProgressStream && p.mayPrecedeProbe(m.Round) {
+	if p.isStaleRejection(m) {
 		return
 	}
 	if p.state == ProgressProbe && m.PrevIndex == p.next-1 {
@@ -466,11 +480,15 @@ func (n *Node) traceProgress(p *progress) {
 // Unreachable reports that messages to a peer may have been lost. Once the peer is reachable, a leader asks it what it
 // lacks, and sends that again. If store is not zero, the report counts only for a peer that has this store.
 func (n *Node) Unreachable(now time.Duration, peer ServerID, store StoreID) {
-	if !n.beginInput(now) || n.role != RoleLeader {
+	if !n.beginInput(now) {
+		return
+	}
+	if n.role != RoleLeader {
 		return
 	}
 	for _, p := range n.leadership.progress {
-		if p.member.ID != peer || !store.IsZero() && p.member.Store != store {
+		matchesStore := store.IsZero() || p.member.Store == store
+		if p.member.ID != peer || !matchesStore {
 			continue
 		}
 		p.disconnected, p.disconnectedRound = true, n.leadership.round

@@ -74,7 +74,9 @@ func (n *Node) ownQueueTime(otherBytes int) time.Duration {
 	bytes := otherBytes
 	for _, p := range n.leadership.progress {
 		measuredInCongestion := n.hasFreshRoundTrip(p) && p.congestedUntil != 0 && p.measuredAt-p.roundTrip.latest() < p.congestedUntil
-		if n.clock.now < p.congestedUntil || measuredInCongestion || p.state == ProgressSnapshot && n.isDownloading(p) {
+		isCongested := n.clock.now < p.congestedUntil
+		fetchesSnapshot := p.state == ProgressSnapshot && n.isDownloading(p)
+		if isCongested || measuredInCongestion || fetchesSnapshot {
 			return Never
 		}
 		bytes += n.Inflight(p.member.ID, p.member.Store)
@@ -118,7 +120,11 @@ func (n *Node) SeekSuccessor(otherBytes int) bool {
 // returned true. A leader that is still slow transfers leadership to the member, if that is much faster and ready.
 func (n *Node) OfferSuccessor(now time.Duration, id ServerID, store StoreID, roundTrip time.Duration) {
 	l := &n.leadership
-	if !n.beginInput(now) || !l.slow.sought || now >= l.slow.seekAt || n.isTransferringLeadership() || !n.isMembershipSettled() {
+	if !n.beginInput(now) {
+		return
+	}
+	awaitsOffers := l.slow.sought && now < l.slow.seekAt
+	if !awaitsOffers || n.isTransferringLeadership() || !n.isMembershipSettled() {
 		return
 	}
 	p := l.progressOf(id, store)
@@ -151,7 +157,10 @@ func (n *Node) DeclinesUntil() time.Duration { return n.decline.until }
 
 // Declined tells a leader for how much longer a member declines leadership.
 func (n *Node) Declined(now time.Duration, id ServerID, store StoreID, remaining time.Duration) {
-	if p := n.leadership.progressOf(id, store); n.beginInput(now) && p != nil {
+	if !n.beginInput(now) {
+		return
+	}
+	if p := n.leadership.progressOf(id, store); p != nil {
 		p.declinesUntil = now + min(remaining, declineMax)
 	}
 }

@@ -6,11 +6,15 @@ import "time"
 // the pointer to it, unless a newer snapshot was installed meanwhile: the pointer never goes back (hashicorp/raft#248).
 // After that save the log may be compacted. With Config.SnapshotsOnDemand, meta may be a sync point.
 func (n *Node) Snapshotted(now time.Duration, meta SnapshotMeta) {
-	if !n.beginInput(now) || meta.Index <= n.snapshot.Index && !n.replacesPointer(meta) {
+	if !n.beginInput(now) {
 		return
 	}
-	term, ok := n.terms.termAt(meta.Index)
-	if meta.Index > n.applied || meta.Index > n.commit || meta.Index >= n.saves.durableEnd || !ok || term != meta.Term {
+	if meta.Index <= n.snapshot.Index && !n.replacesPointer(meta) {
+		return // The log may already be compacted up to the current pointer, so an older one could leave a gap.
+	}
+	isExecuted := meta.Index <= n.applied && meta.Index <= n.commit
+	isDurable := meta.Index < n.saves.durableEnd
+	if !isExecuted || !isDurable || !n.holds(meta) {
 		n.failInvariant("a snapshot covers entries that are not applied, not committed or not saved")
 		return
 	}
@@ -36,7 +40,9 @@ func (n *Node) Compacted(now time.Duration, through Index) {
 			n.withdrawStream(p)
 		}
 		// A member can wait long before it begins a download. It would need a second snapshot after this one.
-		if p.state == ProgressSnapshot && p.offeredSnapshot.Index < through && !p.need.snapshot.Same(p.offeredSnapshot) {
+		isOfferOvertaken := p.state == ProgressSnapshot && p.offeredSnapshot.Index < through
+		hasBegunDownload := p.need.snapshot.Same(p.offeredSnapshot)
+		if isOfferOvertaken && !hasBegunDownload {
 			n.offerSnapshot(p, n.snapshot)
 		}
 	}
@@ -94,17 +100,27 @@ func (n *Node) offerSnapshot(p *progress, meta SnapshotMeta) {
 // failed and the log still follows the offered snapshot, the offer stays, so that the member resumes its download.
 func (n *Node) handleFailedFetch(p *progress, m *Message) {
 	offered := p.offeredSnapshot.Index
-	if m.PrevIndex == offered && n.snapshot.Index > offered && (m.WantSnapshot || offered+1 < n.terms.first) {
+	isAboutOffer := m.PrevIndex == offered
+	hasNewerSnapshot := n.snapshot.Index > offered
+	isFileUnusable := m.WantSnapshot
+	isLogCompactedPastOffer := offered+1 < n.terms.first
+	isOfferUseless := isFileUnusable || isLogCompactedPastOffer
+	if isAboutOffer && hasNewerSnapshot && isOfferUseless {
 		n.offerSnapshot(p, n.snapshot)
 	}
 }
 
+// sendOffer sends the offer of a snapshot, unless the member cannot fetch it or must not get it.
 func (n *Node) sendOffer(p *progress, meta SnapshotMeta) {
-	if n.election.quarantined || meta.IsSyncPoint() || n.usesStream(p) && !meta.IsStream() {
-		return
-	}
-	if p.isRemovedBefore(meta.Index) {
-		return
+	switch {
+	case n.election.quarantined:
+		return // This server's state differs from the majority's, and must not spread.
+	case meta.IsSyncPoint():
+		return // There is no file to fetch.
+	case n.usesStream(p) && !meta.IsStream():
+		return // The member waits for a stream instead of a file.
+	case p.isRemovedBefore(meta.Index):
+		return // A removed member gets nothing from after its removal.
 	}
 	n.queueMessage(Message{
 		Type: MessageSnapshotOffer, To: p.member.ID, ToStore: p.member.Store, Term: n.hardState.Term, Snapshot: meta, Time: n.clock.takeTimestamp(),
@@ -115,12 +131,16 @@ func (n *Node) sendOffer(p *progress, meta SnapshotMeta) {
 // Fetched tells a leader that a member has downloaded the offered snapshot up to offset. The leader counts a growing
 // offset as progress, so a long download does not abort the change that adds the member.
 func (n *Node) Fetched(now time.Duration, peer ServerID, store StoreID, meta SnapshotMeta, offset int64) {
-	if !n.beginInput(now) || n.role != RoleLeader {
+	if !n.beginInput(now) {
+		return
+	}
+	if n.role != RoleLeader {
 		return
 	}
 	p := n.leadership.progressOf(peer, store)
 	n.recordDownload(p, meta, offset)
-	if p != nil && p.state == ProgressSnapshot && p.offeredSnapshot.Same(meta) && offset > p.snapshotBytesFetched {
+	isOnOffer := p != nil && p.state == ProgressSnapshot && p.offeredSnapshot.Same(meta)
+	if isOnOffer && offset > p.snapshotBytesFetched {
 		p.snapshotBytesFetched, p.advancedAt = offset, n.clock.now
 	}
 }
@@ -128,31 +148,39 @@ func (n *Node) Fetched(now time.Duration, peer ServerID, store StoreID, meta Sna
 // handleSnapshotOffer asks the server to fetch the offered snapshot. If the log already covers the snapshot, it
 // acknowledges the entries immediately instead (RATIS-2084).
 func (n *Node) handleSnapshotOffer(now time.Duration, m *Message) {
-	if !n.acceptLeaderMessage(now, m) || n.switchingTo != 0 {
+	if !n.acceptLeaderMessage(now, m) {
 		return
 	}
+	if n.switchingTo != 0 {
+		return // A stream is being installed (BeginInstall).
+	}
 	meta := m.Snapshot
-	term, known := n.terms.termAt(meta.Index)
-	// A server that cannot restore its state machine needs the snapshot even if its log covers it. It must not fetch a
-	// snapshot that it has just installed, because a second restore would roll the state machine back.
-	useful := n.election.needSnapshot && meta.Index >= n.snapshot.Index && meta.Index > n.election.installedIndex && (meta.Index > n.commit || known && term == meta.Term)
+	isInLog := n.holds(meta)
+	// The pointer never goes back, and a second restore of an installed snapshot would roll the state machine back.
+	isNew := meta.Index >= n.snapshot.Index && meta.Index > n.election.installedIndex
+	// Installing a snapshot that is not in the log drops the whole log, so that snapshot must cover all committed entries.
+	keepsCommitted := isInLog || meta.Index > n.commit
+	restoresState := n.election.needSnapshot && isNew && keepsCommitted
 	switch {
-	case useful, n.wantsSnapshot(meta):
+	case restoresState, n.wantsSnapshot(meta):
+		// A server that cannot restore its state machine needs the snapshot even if its log covers it. So does a witness
+		// that wants to compact its log.
 	case meta.Index <= n.commit:
 		n.queueAck(m, n.commit)
 		return
-	case known && term == meta.Term:
+	case isInLog:
 		n.commitTo(meta.Index) // A snapshot covers only committed entries.
 		n.queueAck(m, meta.Index)
 		return
 	}
 	if n.install.From == m.From && n.install.Snapshot.Same(meta) {
-		return
+		return // The leader repeats its offer during the download.
 	}
-	if n.install.From == m.From && n.install.FromStore == m.FromStore && meta.Index < n.install.Snapshot.Index {
+	fetchesFromSender := n.install.From == m.From && n.install.FromStore == m.FromStore
+	if fetchesFromSender && meta.Index < n.install.Snapshot.Index {
 		return // A delayed offer must not cancel the download of the sender's newer snapshot.
 	}
-	if n.install.From == m.From && n.install.FromStore == m.FromStore && n.wantsSnapshot(n.install.Snapshot) {
+	if fetchesFromSender && n.wantsSnapshot(n.install.Snapshot) {
 		// The leader offers a newer snapshot once it has sent the last chunk. A witness that accepted it would never finish
 		// a download under load, and never compact.
 		return
@@ -168,17 +196,25 @@ func (n *Node) Installed(now time.Duration, meta SnapshotMeta) bool {
 	if !n.beginInput(now) {
 		return false
 	}
-	switched := n.switchingTo != 0 && n.switchingTo == meta.Index && meta.IsSyncPoint()
-	if switched || n.install.Snapshot.Same(meta) && !n.hardState.Lost {
+	isSwitching := n.switchingTo != 0
+	endsSwitch := isSwitching && n.switchingTo == meta.Index && meta.IsSyncPoint()
+	endsFetch := n.install.Snapshot.Same(meta) && !n.hardState.Lost
+	if endsSwitch || endsFetch {
 		n.install = Install{}
 	}
-	if !switched && (n.switchingTo != 0 || !n.canInstall(meta)) {
+	switch {
+	case endsSwitch:
+		// BeginInstall has checked this stream, and the state machine has already switched to it.
+	case isSwitching:
+		return false // No other snapshot may be installed while the state machine switches to a stream.
+	case !n.canInstall(meta):
 		return false
 	}
 	n.switchingTo = 0
 	holds := n.holds(meta)
 	n.snapshot = meta
 	n.openSave.Snapshot, n.openSave.Installed = &meta, !holds
+	// A log that has the snapshot's last entry stays: its later entries may be acknowledged (dissertation 5.1).
 	if !holds {
 		n.openSave.Blocks = n.openSave.Blocks[:0]
 		n.saves.recordInstall(meta.Index + 1)
@@ -206,19 +242,24 @@ func (n *Node) Installed(now time.Duration, meta SnapshotMeta) bool {
 }
 
 // holds reports whether the log has the last entry of a snapshot.
-func (n *Node) holds(meta SnapshotMeta) bool {
-	term, known := n.terms.termAt(meta.Index)
-	return known && term == meta.Term
-}
+func (n *Node) holds(meta SnapshotMeta) bool { return n.terms.has(meta.Index, meta.Term) }
 
 // canInstall reports whether a fetched snapshot is still needed, and safe to install.
 func (n *Node) canInstall(meta SnapshotMeta) bool {
-	holds := n.holds(meta)
-	contradicts := meta.Index <= n.commit && !holds // Installing this snapshot would discard committed entries.
-	// Restoring the same snapshot twice would roll the state machine back.
-	again := n.election.needSnapshot && meta.Index <= n.election.installedIndex
-	needed := n.election.needSnapshot || n.keepsAsWitness(meta) || meta.Index > n.commit && !holds
-	return needed && !n.hardState.Lost && meta.Index >= n.snapshot.Index && !contradicts && !again
+	isInLog := n.holds(meta)
+	switch {
+	case n.hardState.Lost:
+		return false // A store that has lost entries takes nothing from a leader.
+	case meta.Index < n.snapshot.Index:
+		return false // The pointer never goes back, because the log may be compacted up to it.
+	case meta.Index <= n.commit && !isInLog:
+		return false // Installing this snapshot would discard committed entries.
+	case n.election.needSnapshot:
+		// Restoring the same snapshot twice would roll the state machine back.
+		return meta.Index > n.election.installedIndex
+	}
+	// A state machine that works gets the entries in the log by executing them.
+	return !isInLog || n.keepsAsWitness(meta)
 }
 
 // InstallFailed reports that a fetch was abandoned. The Node informs the leader, which may then offer a newer snapshot.
@@ -248,9 +289,15 @@ func (n *Node) InstallFailed(now time.Duration, meta SnapshotMeta, spoilt bool) 
 // timeout: members that have not answered within it are ignored. Keep the files of these snapshots, however old they are.
 func (n *Node) Offered(now, alive time.Duration) (indexes []Index) {
 	for _, p := range n.leadership.progress {
-		if p.state == ProgressSnapshot && p.responded && now-p.respondedAt <= alive && !p.lostLog {
+		if p.state == ProgressSnapshot && p.isAlive(now, alive) {
 			indexes = append(indexes, p.offeredSnapshot.Index)
-		} else if n.isDownloading(p) && (p.need.index != 0 || p.need.offset < p.need.snapshot.Size) {
+			continue
+		}
+		// A member can also download a snapshot while it receives entries, or while it sends no responses.
+		stillAsks := p.need.index != 0
+		hasBytesLeft := p.need.offset < p.need.snapshot.Size
+		needsFile := stillAsks || hasBytesLeft
+		if n.isDownloading(p) && needsFile {
 			indexes = append(indexes, p.need.snapshot.Index)
 		}
 	}
@@ -263,7 +310,11 @@ func (n *Node) Offered(now, alive time.Duration) (indexes []Index) {
 func (n *Node) KeepFrom(now, alive time.Duration) Index {
 	keep := n.terms.next
 	for _, p := range n.leadership.progress {
-		if !p.responded || now-p.respondedAt > alive && !n.isStreaming(p) || p.lostLog {
+		if !p.responded || p.lostLog {
+			continue
+		}
+		isSilent := now-p.respondedAt > alive
+		if isSilent && !n.isStreaming(p) { // A member that fetches a stream is alive too.
 			continue
 		}
 		if p.state == ProgressSnapshot {
@@ -279,10 +330,16 @@ func (n *Node) KeepFrom(now, alive time.Duration) Index {
 // after it. Keep the log for such a member (see KeepFrom), or it will need another snapshot.
 func (n *Node) CatchingUp() bool {
 	for _, p := range n.leadership.progress {
+		if p.offeredIndex == 0 {
+			continue // This leader has offered the member no snapshot.
+		}
+		wasSentAllCommitted := p.state == ProgressStream && p.next > n.commit
 		// The first entries after the snapshot count until they have arrived, because their connection may not be up yet.
 		awaitsFirst := p.match <= p.offeredIndex && p.match < n.commit
-		behind := p.offeredIndex != 0 && (p.state != ProgressStream || p.next <= n.commit || awaitsFirst)
-		if behind && (n.isDownloading(p) || n.isRecentProgress(p.advancedAt)) {
+		if wasSentAllCommitted && !awaitsFirst {
+			continue
+		}
+		if n.isDownloading(p) || n.isRecentProgress(p.advancedAt) {
 			return true
 		}
 	}

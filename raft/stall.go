@@ -51,7 +51,10 @@ func (n *Node) isStalled(p *progress) bool {
 // isLeaderStalled reports whether this leader's entries reach no quorum, while the other voters could do without it.
 func (n *Node) isLeaderStalled() bool {
 	receives := func(m Member) bool {
-		return n.isSelf(m) || n.isReachable(m) && !n.isStalled(n.leadership.progressOf(m.ID, m.Store))
+		if n.isSelf(m) {
+			return true
+		}
+		return n.isReachable(m) && !n.isStalled(n.leadership.progressOf(m.ID, m.Store))
 	}
 	if n.commit == n.terms.last() || n.quorum().isReached(receives) {
 		return false

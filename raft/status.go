@@ -145,7 +145,10 @@ func (n *Node) missingInitialMembers() []ServerID {
 	}
 	for _, v := range voters {
 		_, heard := n.bootstrap.storeOf(v.ID)
-		if n.bootstrap.record.IsZero() && (heard || v.ID == n.config.ID) || n.bootstrap.hasConfirmed(v.ID) {
+		isStoreKnown := heard || v.ID == n.config.ID
+		// Until there is a record to confirm, the bootstrap only waits for the members' stores.
+		hasAnswered := n.bootstrap.record.IsZero() && isStoreKnown
+		if hasAnswered || n.bootstrap.hasConfirmed(v.ID) {
 			continue
 		}
 		missing = append(missing, v.ID)

@@ -46,9 +46,11 @@ func (n *Node) Step(now time.Duration, m *Message) {
 		n.handleBootstrapResponse(m)
 		return
 	}
-	if !n.bootstrapped && !n.inferBootstrapComplete(m) {
-		n.askForBootstrap(m)
-		return
+	if !n.bootstrapped {
+		if !n.inferBootstrapComplete(m) {
+			n.askForBootstrap(m)
+			return
+		}
 	}
 	if n.refusal.By == m.From && n.refusal.Reason != RefusalLostLog {
 		n.refusal = Refused{} // The peer accepts this server's messages again. Only a lost log is permanent.
@@ -116,11 +118,11 @@ func (n *Node) validateMessage(m *Message) error {
 	switch {
 	case m.Group != n.config.Group:
 		return fmt.Errorf("the message is for a different group (%d)", m.Group)
-	case m.To != n.config.ID || m.From == 0 || m.From == n.config.ID && !n.isFromOtherStore(m):
+	case m.To != n.config.ID || m.From == 0 || n.isFromSelf(m):
 		return fmt.Errorf("the message is misaddressed: from server %d to server %d", m.From, m.To)
 	case !m.ToStore.IsZero() && m.ToStore != n.config.Store:
 		return fmt.Errorf("the message is for a different store (%s)", m.ToStore)
-	case m.Term == 0 && m.Type != MessageBootstrapRequest && m.Type != MessageBootstrapResponse && m.Type != MessageRefusal:
+	case m.Term == 0 && m.Type.needsTerm():
 		return fmt.Errorf("the %s message has no term", m.Type)
 	case m.Term > termMax:
 		return fmt.Errorf("term %d is invalid", m.Term)
@@ -141,6 +143,14 @@ func (n *Node) validateMessage(m *Message) error {
 	}
 	return nil
 }
+
+// needsTerm reports whether a message of this type must have a term. The others are also sent before the first election.
+func (t MessageType) needsTerm() bool {
+	return t != MessageBootstrapRequest && t != MessageBootstrapResponse && t != MessageRefusal
+}
+
+// isFromSelf reports whether a message claims to come from this server.
+func (n *Node) isFromSelf(m *Message) bool { return m.From == n.config.ID && !n.isFromOtherStore(m) }
 
 // isFromOtherStore reports whether a message with this server's own id validly comes from another store. That happens
 // while one store replaces the other: both can be voters in the joint phase, and the old one may be the leader that
@@ -164,12 +174,17 @@ const (
 )
 
 func (n *Node) validateAppend(m *Message) error {
-	if m.PrevIndex >= indexMax || m.First != m.PrevIndex+1 || m.Next < m.First || m.Next > indexMax || m.PrevTerm > m.Term {
+	isWithinLimit := m.PrevIndex < indexMax && m.Next <= indexMax
+	followsPrev := m.First == m.PrevIndex+1 && m.Next >= m.First
+	if !isWithinLimit || !followsPrev || m.PrevTerm > m.Term {
 		return fmt.Errorf("append request has an invalid range or term: entries %d to %d after index %d, term %d", m.First, m.Next, m.PrevIndex, m.PrevTerm)
 	}
 	at, term, memberships := m.First, m.PrevTerm, 0
 	for _, b := range m.Blocks {
-		if b.Group() != m.Group || b.First() != at || b.Next() <= at || b.Term() < term || b.Term() > m.Term || b.IsBlank() {
+		continuesRange := b.Group() == m.Group && b.First() == at && b.Next() > at
+		// Terms never decrease within a log, and a leader has no entry of a later term than its own.
+		isTermInOrder := term <= b.Term() && b.Term() <= m.Term
+		if !continuesRange || !isTermInOrder || b.IsBlank() {
 			return fmt.Errorf("append request has an invalid block at index %d, term %d (the previous entry has index %d, term %d)", b.First(), b.Term(), at-1, term)
 		}
 		if b.Kind() == KindMembership {
@@ -191,8 +206,9 @@ func (n *Node) validateAppend(m *Message) error {
 
 func (n *Node) validateOffer(m *Message) error {
 	s := m.Snapshot
-	if s.Group != m.Group || s.Index == 0 || s.Index >= indexMax || s.Term == 0 || s.Term > m.Term || s.MembershipIndex > s.Index ||
-		s.Size < 0 || s.Time < 0 {
+	hasValidIndexes := s.Index > 0 && s.Index < indexMax && s.MembershipIndex <= s.Index
+	hasValidTerm := s.Term > 0 && s.Term <= m.Term
+	if s.Group != m.Group || !hasValidIndexes || !hasValidTerm || s.Size < 0 || s.Time < 0 {
 		return fmt.Errorf("invalid snapshot offer at index %d, term %d", s.Index, s.Term)
 	}
 	return s.Membership.Validate()

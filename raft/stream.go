@@ -40,7 +40,10 @@ type StreamDemand struct {
 // timeout: members that have neither answered within it nor fetched recently are ignored.
 func (n *Node) StreamDemands(to []StreamDemand, now, alive time.Duration) []StreamDemand {
 	for _, p := range n.leadership.progress {
-		if p.needsSnapshot() && n.usesStream(p) && !p.lostLog && (now-p.respondedAt <= alive || n.isStreaming(p)) {
+		if !n.needsStream(p) || p.lostLog {
+			continue
+		}
+		if now-p.respondedAt <= alive || n.isStreaming(p) {
 			to = append(to, StreamDemand{Member: p.member, Index: max(p.need.index, n.snapshot.Index), Offered: p.stream.offered})
 		}
 	}
@@ -49,15 +52,25 @@ func (n *Node) StreamDemands(to []StreamDemand, now, alive time.Duration) []Stre
 
 // usesStream reports whether a member gets no files. The running download of a file is never interrupted.
 func (n *Node) usesStream(p *progress) bool {
-	return p.stream.accepted && (p.need.snapshot.IsStream() || !n.isDownloading(p))
+	if !p.stream.accepted {
+		return false
+	}
+	downloadsFile := !p.need.snapshot.IsStream() && n.isDownloading(p)
+	return !downloadsFile
 }
+
+// needsStream reports whether a member needs a snapshot, and gets it as a stream.
+func (n *Node) needsStream(p *progress) bool { return p.needsSnapshot() && n.usesStream(p) }
 
 func (n *Node) isStreaming(p *progress) bool { return p.need.snapshot.IsStream() && n.isDownloading(p) }
 
 // OfferStream makes a leader offer a stream to a member of StreamDemands. A zero meta withdraws the offer. Report the
 // member's progress with Fetched, whose offset is meta.Size once the end has been sent.
 func (n *Node) OfferStream(now time.Duration, to Member, meta SnapshotMeta) {
-	if !n.beginInput(now) || n.role != RoleLeader {
+	if !n.beginInput(now) {
+		return
+	}
+	if n.role != RoleLeader {
 		return
 	}
 	p := n.leadership.progressOf(to.ID, to.Store)
@@ -65,8 +78,13 @@ func (n *Node) OfferStream(now time.Duration, to Member, meta SnapshotMeta) {
 		return
 	}
 	n.withdrawStream(p)
-	if meta.IsZero() || !p.needsSnapshot() || !n.usesStream(p) || meta.Index < p.need.index || meta.Index+1 < n.terms.first {
+	switch {
+	case meta.IsZero() || !n.needsStream(p):
 		return
+	case meta.Index < p.need.index:
+		return // The member may refuse a stream that is older than the one it needs.
+	case meta.Index+1 < n.terms.first:
+		return // The entries after the stream are compacted, so the member would need a second snapshot.
 	}
 	p.stream.offered, p.snapshotBytesFetched = meta, 0
 	if p.state == ProgressSnapshot {
@@ -107,7 +125,14 @@ func (n *Node) recordStreamResponse(now time.Duration, p *progress, m *Message) 
 // once the new state is durable, or InstallFailed, if the state is unchanged. It still votes with its old log, which is
 // safe because the stream contains only committed entries.
 func (n *Node) BeginInstall(now time.Duration, meta SnapshotMeta) bool {
-	if !n.beginInput(now) || !n.bootstrapped || n.role == RoleLeader || n.switchingTo != 0 || !n.canInstall(meta) {
+	if !n.beginInput(now) {
+		return false
+	}
+	if !n.bootstrapped || n.role == RoleLeader {
+		return false
+	}
+	isAlreadySwitching := n.switchingTo != 0
+	if isAlreadySwitching || !n.canInstall(meta) {
 		return false
 	}
 	n.switchingTo = meta.Index

@@ -44,6 +44,12 @@ func (t *termIndex) termAt(i Index) (term Term, ok bool) {
 	return 0, false
 }
 
+// has reports whether the entry at i is known to have the given term.
+func (t *termIndex) has(i Index, term Term) bool {
+	own, ok := t.termAt(i)
+	return ok && own == term
+}
+
 // findRun returns the position in runs of the run that contains i, which must be in the log.
 func (t *termIndex) findRun(i Index) int {
 	if last := len(t.runs) - 1; t.runs[last].First <= i {

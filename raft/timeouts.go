@@ -69,7 +69,8 @@ func (n *Node) timeoutsFor(needed time.Duration) (minimum, maximum time.Duration
 // timerBounds returns the bounds of the election timer, of the refusal of votes and of a leader's check of its quorum.
 // While a leader is established, these only watch for silence.
 func (n *Node) timerBounds() (minimum, maximum time.Duration) {
-	if n.leader == (peer{}) || n.role == RoleLeader && n.leadership.confirmedRound == 0 {
+	isUnconfirmedLeader := n.role == RoleLeader && n.leadership.confirmedRound == 0
+	if n.leader == (peer{}) || isUnconfirmedLeader {
 		return n.ElectionTimeouts()
 	}
 	if n.wasCongested(n.election.postponedUntil) {
@@ -178,7 +179,12 @@ func (n *Node) adjustElectionTimer(before time.Duration) {
 // need its vote. Its latest answer replaces its earlier ones, which may have waited during a pause.
 func (n *Node) measurePreVote(now time.Duration, m *Message) {
 	askedAt := m.askedAt()
-	if m.Reject || n.leader != (peer{}) || askedAt == 0 || askedAt < n.delays.validFrom || askedAt > now {
+	if m.Reject || n.leader != (peer{}) {
+		return
+	}
+	// A request from before the last start or pause of this process does not measure the network.
+	isTimeValid := askedAt != 0 && n.delays.validFrom <= askedAt && askedAt <= now
+	if !isTimeValid {
 		return
 	}
 	needed := NeededTimeout(now-askedAt, max(m.syncTime(), n.delays.sync.median()))
@@ -246,7 +252,8 @@ func (n *Node) Congested(now, at time.Duration, id ServerID, store StoreID) {
 	if !n.beginInput(now) {
 		return
 	}
-	if e := &n.election; n.role == RoleFollower && n.leader == (peer{id, store}) && at-e.leaderMessageAt < CongestionMax {
+	followsPeer := n.role == RoleFollower && n.leader == peer{id, store}
+	if e := &n.election; followsPeer && at-e.leaderMessageAt < CongestionMax {
 		minimum, _ := n.timerBounds()
 		e.postponedUntil = at + CongestionGrace + n.randomTimeout() - minimum
 	}

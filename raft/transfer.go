@@ -98,7 +98,9 @@ func (n *Node) TransferLeadership(now time.Duration, to ServerID) error {
 // unreachableSuccessorError explains that the chosen voter does not answer or, if to is zero, that no voter does.
 func (n *Node) unreachableSuccessorError(to ServerID) error {
 	for _, p := range n.leadership.progress {
-		if (to == 0 || p.member.ID == to) && n.isEligibleSuccessor(p) && !p.responded && n.wasJustElected() {
+		isAskedFor := to == 0 || p.member.ID == to
+		mayStillAnswer := !p.responded && n.wasJustElected()
+		if isAskedFor && n.isEligibleSuccessor(p) && mayStillAnswer {
 			return withReason(ErrTransferTarget, "server %d has not answered yet (%w)", p.member.ID, ErrChangeEarly)
 		}
 	}
@@ -167,7 +169,10 @@ func (n *Node) bestSuccessorPast(tried []peer, past Index) *progress {
 		if all == nil || n.isBetterSuccessor(p, all) {
 			all = p
 		}
-		if !containsMember(tried, p.member) && (best == nil || n.isBetterSuccessor(p, best)) {
+		if containsMember(tried, p.member) {
+			continue
+		}
+		if best == nil || n.isBetterSuccessor(p, best) {
 			best = p
 		}
 	}
@@ -181,18 +186,19 @@ func (n *Node) bestSuccessorPast(tried []peer, past Index) *progress {
 // server that has just stopped.
 func (n *Node) isConnected(p *progress) bool { return n.isReachable(p.member) && !p.disconnected }
 
+// isBetterSuccessor reports whether a is preferred to b. The first criterion in which they differ decides.
 func (n *Node) isBetterSuccessor(a, b *progress) bool {
-	level := func(p *progress) bool { return p.match >= n.commit }
+	hasAllCommitted := func(p *progress) bool { return p.match >= n.commit }
 	switch {
 	case n.isReadyToLead(a) != n.isReadyToLead(b):
 		return n.isReadyToLead(a)
-	case level(a) != level(b):
-		return level(a)
-	case level(a) && a.diskFull != b.diskFull:
+	case hasAllCommitted(a) != hasAllCommitted(b):
+		return hasAllCommitted(a)
+	case hasAllCommitted(a) && a.diskFull != b.diskFull:
 		return b.diskFull
 	case !n.isReadyToLead(a) && a.applied != b.applied:
 		return a.applied > b.applied
-	case level(a) && a.priority != b.priority:
+	case hasAllCommitted(a) && a.priority != b.priority:
 		return a.priority > b.priority
 	case a.match == b.match:
 		return n.rank(a.member.ID) > n.rank(b.member.ID)
@@ -238,7 +244,9 @@ func (n *Node) advanceTransfer() {
 	case t.targetFixed && p == nil:
 		n.failTransfer(ErrTransferTarget)
 		return
-	case p == nil || !t.targetFixed && (now >= t.nextTargetAt || !n.isConnected(p)):
+	case t.targetFixed: // No other server may be tried.
+	case p == nil || now >= t.nextTargetAt || !n.isConnected(p):
+		// No successor is chosen yet, or it has had its time, or it is gone. Try the next one, or else start over.
 		if p = n.bestSuccessorPast(t.triedTargets, t.executedMin); p == nil {
 			t.triedTargets = t.triedTargets[:0]
 			if p = n.bestSuccessorPast(nil, t.executedMin); p == nil {
@@ -254,8 +262,11 @@ func (n *Node) advanceTransfer() {
 		t.triedTargets = append(t.triedTargets, t.target)
 		t.timeout = max(t.timeout, n.memberTimeoutMax(p))
 	}
-	if p.match < n.terms.last() || t.requestSent && now-t.sentAt < n.config.HeartbeatInterval {
-		return
+	if p.match < n.terms.last() {
+		return // Without the whole log, the successor could lose its election (dissertation 3.10).
+	}
+	if t.requestSent && now-t.sentAt < n.config.HeartbeatInterval {
+		return // The request is repeated once in each heartbeat interval, in case it was lost.
 	}
 	// Wait for the last entry to be committed: if the term ends first, the entry's caller never learns the outcome. Wait
 	// only briefly, because servers that are too far behind to commit can still elect the successor.
@@ -369,7 +380,11 @@ func (n *Node) isMembershipSettled() bool {
 
 // canTakeOver reports whether a member could lead and serve clients at once.
 func (n *Node) canTakeOver(p *progress) bool {
-	return !p.diskFull && n.isEligibleSuccessor(p) && n.isReachable(p.member) && p.reportedState() == ProgressStream && n.isReadyToLead(p)
+	if p.diskFull || !n.isEligibleSuccessor(p) {
+		return false
+	}
+	receivesEntries := n.isReachable(p.member) && p.reportedState() == ProgressStream
+	return receivesEntries && n.isReadyToLead(p)
 }
 
 // transferByPriority starts a transfer to the voter with the highest priority among those that would lead well.
@@ -408,8 +423,11 @@ func (n *Node) transferByPriority() {
 // pre-vote, and voters grant its requests even though they have a leader. The request is ignored if its term has ended,
 // or if this server lacks the leader's last entry.
 func (n *Node) handleTransferRequest(now time.Duration, m *Message) {
-	term, ok := n.terms.termAt(m.LastIndex)
-	if m.Term != n.hardState.Term || m.sender() != n.leader || !n.canCampaign() || !ok || term != m.LastTerm {
+	// A delayed request of an earlier term would depose a leader that has not asked for it, and may hold a lease.
+	isFromCurrentLeader := m.Term == n.hardState.Term && m.sender() == n.leader
+	// With a shorter log, this server could end the leader's term and then lose the election.
+	hasLeadersLog := n.terms.has(m.LastIndex, m.LastTerm)
+	if !isFromCurrentLeader || !hasLeadersLog || !n.canCampaign() {
 		n.trace(Trace{Kind: TraceDropped, Server: m.From, Reason: "a leadership transfer that has ended, or that this server cannot accept"})
 		return
 	}
@@ -421,5 +439,9 @@ func (n *Node) handleTransferRequest(now time.Duration, m *Message) {
 // group's write is stuck.
 func (n *Node) isStorageHung() bool {
 	s := &n.saves
-	return s.othersHung || s.lastIssued > s.lastCompleted && n.clock.now-max(s.progressedAt, s.othersProgressedAt) >= n.timeoutMax()
+	if s.othersHung {
+		return true
+	}
+	isSaving := s.lastIssued > s.lastCompleted
+	return isSaving && n.clock.now-max(s.progressedAt, s.othersProgressedAt) >= n.timeoutMax()
 }

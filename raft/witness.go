@@ -24,10 +24,15 @@ func (n *Node) mayCampaignAsWitness() bool {
 
 // campaignAfterRefusal ends the wait of a witness whose log makes it refuse a full voter's pre-vote request.
 func (n *Node) campaignAfterRefusal(now time.Duration, m *Message) {
-	if n.candidacy() != CandidacyWitness || n.role == RoleCandidate || n.role == RoleLeader || n.keepsLeader(now, m) {
+	if n.candidacy() != CandidacyWitness {
 		return
 	}
-	if m.FromWitness || !n.membership().IsVoter(m.From, m.FromStore) || n.isLogUpToDate(m.LastIndex, m.LastTerm) {
+	isCandidateOrLeader := n.role == RoleCandidate || n.role == RoleLeader
+	if isCandidateOrLeader || n.keepsLeader(now, m) {
+		return
+	}
+	isFromFullVoter := !m.FromWitness && n.membership().IsVoter(m.From, m.FromStore)
+	if !isFromFullVoter || n.isLogUpToDate(m.LastIndex, m.LastTerm) {
 		return
 	}
 	e := &n.election
@@ -55,7 +60,8 @@ func (n *Node) isWitnessLeaderIdle() bool {
 // offerToWitness offers the snapshot that a witness's heartbeat response asks for, once the leader has it. The witness
 // keeps receiving entries meanwhile.
 func (n *Node) offerToWitness(p *progress, m *Message) {
-	if m.WitnessNeeds() == 0 || m.WitnessNeeds() > n.snapshot.Index || p.state == ProgressSnapshot {
+	hasRequestedSnapshot := m.WitnessNeeds() != 0 && m.WitnessNeeds() <= n.snapshot.Index
+	if !hasRequestedSnapshot || p.state == ProgressSnapshot { // In that state, the witness gets an offer anyway.
 		return
 	}
 	meta := n.requestedSnapshot(p)
@@ -73,5 +79,8 @@ func (n *Node) wantsSnapshot(meta SnapshotMeta) bool {
 // keepsAsWitness reports whether a fetched snapshot becomes a witness's pointer, even if the log covers it. A leader
 // leaves its pointer alone, because its offers refer to it.
 func (n *Node) keepsAsWitness(meta SnapshotMeta) bool {
-	return n.config.Witness && n.role != RoleLeader && (meta.Index > n.snapshot.Index || n.wantsSnapshot(meta))
+	if !n.config.Witness || n.role == RoleLeader {
+		return false
+	}
+	return meta.Index > n.snapshot.Index || n.wantsSnapshot(meta)
 }
