@@ -1,0 +1,70 @@
+package typed
+
+import (
+	"maps"
+	"slices"
+)
+
+// A column is a table, or a field at any depth of its rows.
+type column struct {
+	number uint64
+	sum    uint64 // of the hashes of its values
+}
+
+// A numbering has a column for each active schema item of a table, unless the program drops that item.
+type numbering struct {
+	last    uint64
+	columns map[string]*column
+}
+
+// codecsUnder returns a codec for each table, or nil for an inactive one. Columns that stay active keep their numbers and
+// sums from before.
+func (s *tableSet) codecsUnder(active []string, before numbering) (codecs []*rowCodec, after numbering) {
+	after = numbering{before.last, map[string]*column{}}
+	columnOf := func(item string) *column {
+		if !has(active, item) {
+			return nil
+		}
+		c := before.columns[item]
+		if c == nil {
+			after.last++
+			c = &column{number: after.last}
+		}
+		after.columns[item] = c
+		return c
+	}
+	for _, t := range s.tables {
+		codecs = append(codecs, newRowCodec(t, columnOf))
+	}
+	if len(after.columns) == 0 {
+		after.last = 0
+	}
+	return codecs, after
+}
+
+// TableHashes returns the share of each schema item of a table in Hash.
+func (s *State) TableHashes() map[string]uint64 {
+	sums := make(map[string]uint64, len(s.tables.numbering.columns))
+	for item, c := range s.tables.numbering.columns {
+		sums[item] = c.sum
+	}
+	return sums
+}
+
+// hashTables returns the tables' share in Hash, and adds what Inspect reports about them.
+func (s *State) hashTables() (sum uint64) {
+	columns := s.tables.numbering.columns
+	for i, item := range slices.Sorted(maps.Keys(columns)) {
+		sum += columns[item].sum
+		if i < leavesMax {
+			s.fieldHashes[item] = columns[item].sum
+		}
+	}
+	for _, t := range s.tables.tables {
+		if t.codec != nil {
+			s.fieldHashes[t.item()] = t.codec.columns[0].sum // It covers the keys, so lost rows show also beyond leavesMax.
+			s.partlyHashed = append(s.partlyHashed, t.codec.hasher.partial...)
+		}
+	}
+	return sum
+}
