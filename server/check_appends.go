@@ -20,8 +20,11 @@ func (r *replica) admitAppend(m *raft.Message) bool {
 	if chain == 0 || chain == want {
 		err = decodeAppend(m)
 	} else {
-		// A leader that contradicts what it has sent to this process is the one at fault, for example a reverted virtual machine.
-		if m.Term >= r.term && (shared.Term < m.Term || shared == r.comparison.last) {
+		isCurrentLeader := m.Term >= r.term
+		// Dispute only an entry of an earlier term, or the last one at this process's start. A leader that contradicts what it
+		// has sent to this process is the one at fault, for example a reverted virtual machine.
+		mayHaveOtherSource := shared.Term < m.Term || shared == r.comparison.last
+		if isCurrentLeader && mayHaveOtherSource {
 			r.contradicted.dispute(m, m.Term, shared.Index)
 		}
 		err = fmt.Errorf("entries starting at index %d do not follow entry %d of this log, although index and term match: chain hash %016x, want %016x",

@@ -37,8 +37,11 @@ type dispute struct {
 // isEvidence reports whether a message is meant for this replica, and comes from its own group. A stray server of another
 // cluster must not stop a healthy replica.
 func (r *replica) isEvidence(m *raft.Message) bool {
-	_, member := r.membership.Find(m.From, m.FromStore)
-	return m.Group == r.group.ID && m.To == r.shared.identity.Server && (member || m.History != 0)
+	isForThisReplica := m.Group == r.group.ID && m.To == r.shared.identity.Server
+	_, isMember := r.membership.Find(m.From, m.FromStore)
+	// A message without the hash of a bootstrap record matches every group, so its sender must then be a member.
+	isFromOwnGroup := isMember || m.History != 0
+	return isForThisReplica && isFromOwnGroup
 }
 
 // admitMessage reports whether a Raft message may be handled.
@@ -72,8 +75,10 @@ func (c *contradictions) admitMessage(now time.Duration, m *raft.Message) bool {
 
 // admitNotice reports whether a notice may be handled. The commits and state hashes of another history mean nothing here.
 func (c *contradictions) admitNotice(m *raft.Message) bool {
-	topic := topicOf(m)
-	return topic == topicLogQuestion || topic == topicLogAnswer || !c.r.suspension.isActive() && c.findDispute(m) == nil
+	if topic := topicOf(m); topic == topicLogQuestion || topic == topicLogAnswer {
+		return true // These decide a dispute or a suspension.
+	}
+	return !c.r.suspension.isActive() && c.findDispute(m) == nil
 }
 
 func (c *contradictions) findDispute(m *raft.Message) *dispute {
@@ -100,7 +105,8 @@ func (d *dispute) covers(m *raft.Message) bool {
 // dispute records that the sender of m, as the leader of term, lacks this replica's entry at index.
 func (c *contradictions) dispute(m *raft.Message, term raft.Term, index raft.Index) {
 	r, d := c.r, c.findDispute(m)
-	if !r.isEvidence(m) || d != nil && d.term >= term {
+	isRecorded := d != nil && d.term >= term
+	if !r.isEvidence(m) || isRecorded {
 		return
 	}
 	if d == nil {

@@ -177,11 +177,14 @@ func (l *checkLeader) isAlone() bool {
 func (l *checkLeader) startDueRound(now time.Duration) {
 	r := l.r
 	last := r.tail.Next - 1
-	hash := r.checks.hasHasher && (last > l.hashedIndex || l.hashWanted) && now >= l.hashAt
+	needsHash := last > l.hashedIndex || l.hashWanted
+	hash := r.checks.hasHasher && needsHash && now >= l.hashAt
+	needsCheck := hash || l.wanted || last > l.checkedIndex
+	isTurnedOff := r.group.CheckInterval < 0
 	// A layer is checked even without other members, because its next start compares the hashes.
 	alone := l.isAlone() && !r.inspection.isLayer
 	switch {
-	case alone || r.group.CheckInterval < 0 || !hash && !l.wanted && last <= l.checkedIndex:
+	case alone || isTurnedOff || !needsCheck:
 		l.dueAt = 0
 	case l.dueAt == 0:
 		l.dueAt = r.checks.nextTime(now + r.group.CheckInterval)
@@ -261,7 +264,7 @@ func (unreadResult) Complete([]byte, error) {}
 // confirmed it, and answers the waiting Check call once the check is over.
 func (l *checkLeader) advanceRound(now time.Duration, round *checkRound) {
 	age, fresh := now-round.startedAt, false
-	if len(round.reports) > len(round.request.Reports) && (len(round.reports) > len(round.peers) || age >= l.r.checks.publishDelay()) {
+	if l.mustPublish(round, age) {
 		round.request.Reports, fresh = slices.Clip(round.reports), true
 		l.r.checks.conclude(&round.request)
 		l.r.checks.noteComplete(&round.request)
@@ -270,27 +273,33 @@ func (l *checkLeader) advanceRound(now time.Duration, round *checkRound) {
 	if fresh || now >= round.resendAt {
 		l.sendRound(now, round, fresh)
 	}
-	if round.call != nil && (age >= checkCallTimeout || l.isRoundSettled(now, round)) {
+	if round.call == nil {
+		return
+	}
+	if age >= checkCallTimeout || l.isRoundSettled(now, round) {
 		l.completeCall(now, round)
 	}
 }
 
-// sendRound sends a check's request and reports to the members that lack them. An automatic check soon stops resending
-// to a member that has not reported, because that member will ask for a new check. Only the latest check keeps
-// resending its reports, so that a diverged replica is quarantined even if the group is idle.
+// mustPublish reports whether the leader must now pass on the reports that it has collected for a check of the given age.
+func (l *checkLeader) mustPublish(round *checkRound, age time.Duration) bool {
+	hasNewReports := len(round.reports) > len(round.request.Reports)
+	if !hasNewReports {
+		return false
+	}
+	allHaveReported := len(round.reports) > len(round.peers) // The leader reports too, but is not among the peers.
+	// The wait is limited, so that a member that is down cannot keep the others from comparing their states.
+	return allHaveReported || age >= l.r.checks.publishDelay()
+}
+
+// sendRound sends a check's request and reports to the members that lack them. fresh means that reports were just published.
 func (l *checkLeader) sendRound(now time.Duration, round *checkRound, fresh bool) {
 	r := l.r
 	age := now - round.startedAt
 	open := round.call != nil || age < r.checks.publishDelay()
 	round.resendAt = raft.Never
 	for _, p := range round.peers {
-		reported := compare.ReportOf(round.reports, compare.ReplicaOf(p.member)) != nil
-		if !reported && r.quiet.isAbsent(p.member) {
-			continue
-		}
-		unconfirmed := p.seen < len(round.request.Reports)
-		// A requested check keeps sending, so that a member that waits for a slow peer knows that the check still runs.
-		if round.call != nil || open && (!reported || unconfirmed) || unconfirmed && (fresh || reported && round == l.rounds[len(l.rounds)-1]) {
+		if l.needsNotice(round, p, open, fresh) {
 			r.sendNotice(p.member, topicCheck, wire.CheckNotice{Request: &round.request})
 			round.resendAt = now + r.timeoutMin()/2
 			if !open {
@@ -298,6 +307,30 @@ func (l *checkLeader) sendRound(now time.Duration, round *checkRound, fresh bool
 			}
 		}
 	}
+}
+
+// needsNotice reports whether a member must be sent a check's request and reports now. open means that the leader still
+// waits for reports, and fresh that it has just published some.
+func (l *checkLeader) needsNotice(round *checkRound, p checkPeer, open, fresh bool) bool {
+	hasReported := compare.ReportOf(round.reports, compare.ReplicaOf(p.member)) != nil
+	hasAllReports := p.seen >= len(round.request.Reports)
+	switch {
+	case !hasReported && l.r.quiet.isAbsent(p.member):
+		return false
+	case round.call != nil:
+		// A requested check keeps sending, so that a member that waits for a slow peer knows that the check still runs.
+		return true
+	case open:
+		return !hasReported || !hasAllReports
+	case hasAllReports:
+		return false
+	case fresh:
+		return true
+	case !hasReported:
+		return false // That member will ask for a new check.
+	}
+	// The latest check keeps resending its reports, so that a diverged replica is quarantined even if the group is idle.
+	return round == l.rounds[len(l.rounds)-1]
 }
 
 // isRoundSettled reports whether each replica has either sent its own report and received all others, or stopped responding.

@@ -195,7 +195,11 @@ var errComparedByTerms = errors.New("the log with which this server started was 
 // logNote emits no EventProblem, because a healthy server that needs a snapshot has the note too.
 func (c *logComparison) logNote() {
 	defer func() { _ = recover() }() // If the logger panics, only this line is lost.
-	if s := c.r.shared; s.logger != nil && !s.loggedTerms.Swap(true) {
+	s := c.r.shared
+	if s.logger == nil {
+		return
+	}
+	if wasLogged := s.loggedTerms.Swap(true); !wasLogged {
 		s.logger.Info(errComparedByTerms.Error(), "group", uint64(c.r.group.ID))
 	}
 }

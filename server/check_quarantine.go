@@ -74,7 +74,9 @@ func (q *quarantine) load(*raft.State) error {
 // because the snapshot queue may be busy for minutes.
 func (q *quarantine) storeFindings(now time.Duration) {
 	s := &q.record
-	if s.writing || len(s.nextCalls) == 0 && (!s.dirty || now < s.retryAt) {
+	isDue := s.dirty && now >= s.retryAt
+	mustWrite := isDue || len(s.nextCalls) > 0 // A caller does not wait for the delay after a failed write.
+	if s.writing || !mustWrite {
 		return
 	}
 	s.dirty, s.writing, s.calls, s.nextCalls = false, true, s.nextCalls, nil
@@ -129,10 +131,14 @@ func (q *quarantine) changeFindings(change func(*compare.Findings)) {
 
 // applyVerdict begins or ends the quarantine after the check at index.
 func (q *quarantine) applyVerdict(v compare.Verdict, index raft.Index) {
-	switch f := &q.findings; {
-	case v == compare.VerdictMinority && f.Quarantine == 0 && !f.Released:
+	f := &q.findings
+	// A released replica is exempt until a check agrees. Otherwise the next check would undo the release before another
+	// voter has fetched the state.
+	isKnownToDiffer := f.Quarantine != 0 || f.Released
+	switch {
+	case v == compare.VerdictMinority && !isKnownToDiffer:
 		q.set(index, false)
-	case v == compare.VerdictAgrees && (f.Quarantine != 0 || f.Released):
+	case v == compare.VerdictAgrees && isKnownToDiffer:
 		if f.Released { // This replica's state may have spread through snapshots.
 			q.changeFindings(func(f *compare.Findings) { f.ReplayFrom = max(f.ReplayFrom, index+1) })
 		}
@@ -247,7 +253,11 @@ func (q *quarantine) purgeSnapshots() {
 		what: "remove snapshots", lane: queueSnapshot,
 		run: func() error {
 			return removeSnapshots(store, pointer.Group, func(meta raft.SnapshotMeta) bool {
-				return meta.Index < from || meta.Index == from && pointer.Index == from && !meta.Same(pointer)
+				if meta.Index == from && pointer.Index == from {
+					// A snapshot of the wrong state can have the same index as the fetched one that has replaced it.
+					return !meta.Same(pointer)
+				}
+				return meta.Index < from
 			})
 		},
 		then: func(_ time.Duration, j *funcJob) {
@@ -271,7 +281,8 @@ func removeSnapshots(store persistentlog.Snapshots, group raft.GroupID, obsolete
 // turn updates the reported problems, refuses snapshot requests during a quarantine, stores changed findings, and
 // removes untrusted snapshots.
 func (q *quarantine) turn(now time.Duration) {
-	if (q.refusal != nil || len(q.differences) > 0) && now >= q.nextProblemsAt {
+	hasProblems := q.refusal != nil || len(q.differences) > 0
+	if hasProblems && now >= q.nextProblemsAt {
 		q.nextProblemsAt = now + q.r.timeoutMin()
 		q.changeFindings(func(f *compare.Findings) { f.DropFormerMembers(q.r.withoutWitnesses(q.r.membership)) })
 		q.reportWithheldSnapshot(now)
@@ -293,7 +304,9 @@ func (q *quarantine) noteReplacements(reports []wire.CheckReport) {
 // endsAtReplacement reports whether no entry is committed after the latest replacement of a state.
 func (q *quarantine) endsAtReplacement() bool {
 	commit := q.r.commit
-	return q.findings.ReplayFrom == commit+1 || commit != 0 && q.replaced.Load() == uint64(commit)
+	endsAtOverruledState := q.findings.ReplayFrom == commit+1
+	endsAtReplacedState := commit != 0 && q.replaced.Load() == uint64(commit) // Zero means that no state was replaced.
+	return endsAtOverruledState || endsAtReplacedState
 }
 
 // appendAfterReplacement makes the leader of an idle group append an entry. Until then, the discarded state and
@@ -311,7 +324,10 @@ func (q *quarantine) deadline() time.Duration { return q.r.quiet.whileQuiet(q.re
 // hasOpenWork keeps a quarantined leader awake, so that it can transfer leadership. It also wakes a leader for
 // appendAfterReplacement.
 func (q *quarantine) hasOpenWork() bool {
-	return q.r.role == raft.RoleLeader && (q.refusal != nil || q.endsAtReplacement())
+	if q.r.role != raft.RoleLeader {
+		return false
+	}
+	return q.refusal != nil || q.endsAtReplacement()
 }
 
 func (q *quarantine) addStatus(st *GroupStatus) {
@@ -341,7 +357,8 @@ func (q *quarantine) reportWithheldSnapshot(now time.Duration) {
 	if q.refusal != nil && r.role == raft.RoleLeader {
 		for _, p := range r.node.Status().Progress {
 			asked := p.ID == q.snapshotAsker && now-q.snapshotAskAt < r.timeoutMax()
-			if asked || p.State == raft.ProgressSnapshot && p.Silent < r.timeoutMax() {
+			isBehindAndReachable := p.State == raft.ProgressSnapshot && p.Silent < r.timeoutMax()
+			if asked || isBehindAndReachable {
 				waiting = append(waiting, p.ID)
 			}
 		}

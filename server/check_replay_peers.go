@@ -63,13 +63,24 @@ func (p *peerReplay) turn(now time.Duration) {
 	case r.replay.rejectsProgram():
 		p.end(peersNotNeeded)
 	case p.stage == peersCatchingUp:
-		if r.leader != 0 && r.hasState() && len(r.replay.pending) == 0 && r.applied >= max(r.lag.catchUpTo, min(p.last, r.tail.Next-1)) {
+		if p.hasCaughtUp() {
 			p.stage = peersObserving
 			r.hashes.addObserveJob(false, hashOnRequest, p.finishObserving)
 		}
 	case now >= p.deadline():
 		p.ask(now)
 	}
+}
+
+// hasCaughtUp reports whether the replay is over, and all stored hashes have been compared.
+func (p *peerReplay) hasCaughtUp() bool {
+	r := p.r
+	if r.leader == 0 || !r.hasState() {
+		return false
+	}
+	hasComparedHashes := len(r.replay.pending) == 0
+	replayEnd := min(p.last, r.tail.Next-1) // A leader may have removed the end of the stored log.
+	return hasComparedHashes && r.applied >= max(r.lag.catchUpTo, replayEnd)
 }
 
 func (p *peerReplay) deadline() time.Duration {
@@ -130,10 +141,12 @@ func (p *peerReplay) conclude(check *wire.CheckRequest, own *wire.CheckReport, v
 		report := compare.ReportOf(check.Reports, compare.ReplicaOf(m))
 		return report == nil || report.Retry || report.HashDeferred
 	})
+	hasStoppedWaiting := p.stage == peersMissing
+	hasAllAnswers := p.stage == peersAwaited && !awaited // A voter that has yet to report its hash may still agree.
 	switch {
 	case agrees:
 		p.end(peersNotNeeded)
-	case p.stage == peersMissing || p.stage == peersAwaited && !awaited:
+	case hasStoppedWaiting || hasAllAnswers:
 		p.decide()
 	}
 }
@@ -177,7 +190,9 @@ func (p *peerReplay) end(stage peerStage) {
 // unchecked names the entries that no peer has confirmed, or returns "". Entries that are new to this server need no
 // confirmation once the wait is over: any server that has executed them with the previous build compares them itself.
 func (p *peerReplay) unchecked() string {
-	if p.stage != peersAwaited && (p.stage != peersMissing || p.replayed <= p.r.replay.agreed) {
+	isWaiting := p.stage == peersAwaited
+	hasUnconfirmedReplay := p.stage == peersMissing && p.replayed > p.r.replay.agreed
+	if !isWaiting && !hasUnconfirmedReplay {
 		return ""
 	}
 	return fmt.Sprintf("a new program has executed entries %d to %d, and neither a stored hash nor a server with the previous "+

@@ -44,7 +44,9 @@ func (p *rowProof) addToReport(own *ownCheck, o apply.Observation) {
 		return
 	}
 	isNewBuild := r.replay.peers.previous != r.checks.build // Its own hashes from an earlier run prove nothing.
-	if isNewBuild && p.followsStart(o.Index) && o.LastExecution <= p.confirmed() && !r.wayBack.isLost() {
+	isConfirmed := p.followsStart(o.Index) && o.LastExecution <= p.confirmed()
+	// A snapshot that has ended the way back may already lack the data, so it proves nothing either.
+	if isNewBuild && isConfirmed && !r.wayBack.isLost() {
 		p.proven = true
 	}
 	own.report.RowsProven = p.proven && !o.Declared
@@ -61,6 +63,7 @@ func (p *rowProof) conclude(check *wire.CheckRequest, own *wire.CheckReport) {
 	}
 	p.proven = slices.ContainsFunc(check.Reports, func(peer wire.CheckReport) bool {
 		sameRows := compare.SameState(own, &peer) || fieldsAgree(own.Fields, peer.Fields)
-		return sameRows && (peer.Declared || peer.RowsProven) && !peer.Quarantined
+		hasRightRows := peer.Declared || peer.RowsProven
+		return sameRows && hasRightRows && !peer.Quarantined
 	})
 }

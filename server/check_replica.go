@@ -51,6 +51,9 @@ type ownCheck struct {
 	complete   bool            // the reports of all members were compared
 }
 
+// hasReport reports whether this replica's report is ready.
+func (own *ownCheck) hasReport() bool { return own.dispatched && own.jobs == 0 }
+
 // hashedCheck is the latest check that has compared this replica's state hash.
 type hashedCheck struct {
 	reports    []wire.CheckReport
@@ -130,7 +133,9 @@ func (c *stateChecks) receiveNotice(now time.Duration, m *raft.Message, body []b
 	from := wire.CheckReplica{Server: m.From, Store: m.FromStore}
 	switch {
 	case n.Request != nil:
-		if m.From == r.leader && n.Request.ID.Term == r.term && r.role != raft.RoleLeader && n.Request.Index != 0 {
+		// The index of a former leader's check may never be committed.
+		isFromCurrentLeader := m.From == r.leader && n.Request.ID.Term == r.term
+		if isFromCurrentLeader && r.role != raft.RoleLeader && n.Request.Index != 0 {
 			c.handleRequest(now, n.Request)
 		}
 	case r.role != raft.RoleLeader || !compare.IsMember(r.membership, from):
@@ -151,7 +156,7 @@ func (c *stateChecks) handleRequest(now time.Duration, request *wire.CheckReques
 		own := c.findOwn(request.ID)
 		if own == nil {
 			c.join(now, request) // sends the report once it is ready
-		} else if own.dispatched && own.jobs == 0 {
+		} else if own.hasReport() {
 			reply.Report = &own.report
 		}
 	}
@@ -183,7 +188,8 @@ func (c *stateChecks) join(now time.Duration, request *wire.CheckRequest) {
 	if len(c.own) >= ownChecksMax {
 		// Evict an automatic or finished check, rather than one for which a caller is waiting. The leader runs fewer than
 		// ownChecksMax requested checks at a time.
-		k := max(0, slices.IndexFunc(c.own, func(old *ownCheck) bool { return old.request.Action == "" || old.dispatched && old.jobs == 0 }))
+		isEvictable := func(old *ownCheck) bool { return old.request.Action == "" || old.hasReport() }
+		k := max(0, slices.IndexFunc(c.own, isEvictable))
 		c.own = slices.Delete(c.own, k, k+1)
 	}
 	c.own = append(c.own, own)
@@ -346,10 +352,14 @@ func (c *stateChecks) conclude(check *wire.CheckRequest) {
 		f.DropFormerMembers(c.r.withoutWitnesses(c.r.membership))
 	})
 	c.r.quarantine.noteReplacements(check.Reports)
-	// Continue only if the leader's copy of this replica's report is current. It may describe the state before a restart or
-	// a restore.
 	own, report := c.findOwn(check.ID), compare.ReportOf(check.Reports, c.self)
-	if own == nil || report == nil || own.membership.IsZero() || own.report.StateHash != report.StateHash {
+	if own == nil || report == nil {
+		return
+	}
+	hasObservedState := !own.membership.IsZero()
+	// The leader's copy of this replica's report may describe the state before a restart or a restore.
+	isCopyCurrent := own.report.StateHash == report.StateHash
+	if !hasObservedState || !isCopyCurrent {
 		return
 	}
 	if check.ID.Compare(c.concluded) > 0 {
@@ -377,7 +387,8 @@ func (c *stateChecks) conclude(check *wire.CheckRequest) {
 
 // noteComplete marks a check as complete if the replica has compared the reports of all members.
 func (c *stateChecks) noteComplete(request *wire.CheckRequest) {
-	if own := c.findOwn(request.ID); own != nil && own.dispatched && own.jobs == 0 && request.Action == "" {
+	isAutomatic := request.Action == ""
+	if own := c.findOwn(request.ID); own != nil && own.hasReport() && isAutomatic {
 		own.complete = !slices.ContainsFunc(c.r.membership.Members(), func(m raft.Member) bool {
 			return compare.ReportOf(request.Reports, compare.ReplicaOf(m)) == nil
 		})
@@ -399,8 +410,10 @@ func (c *stateChecks) forgetComplete() {
 func (c *stateChecks) askForCheck(now time.Duration) {
 	r := c.r
 	interval := r.group.CheckInterval
+	mayAsk := interval >= 0 && r.leader != 0 && r.restored
+	needsCheck := c.unchecked || r.applied > c.index
 	switch {
-	case interval < 0 || r.leader == 0 || !r.restored || !c.unchecked && r.applied <= c.index:
+	case !mayAsk || !needsCheck:
 	case c.askAt == 0 && !c.unchecked:
 		c.askAt = now + 2*interval + c.publishDelay() + c.cycle() // the leader's next check normally comes first
 	case now >= c.askAt && now < c.beginAt():
@@ -428,7 +441,7 @@ func (c *stateChecks) askForCheckNow() {
 // previous state. It can safely read the sum of results, because no apply job is queued.
 func (c *stateChecks) restart(now time.Duration, j *restoreJob) {
 	c.marks = []wire.CheckMark{{Index: j.restoredIndex, Sum: c.r.applier.ResultSum()}}
-	c.own = slices.DeleteFunc(c.own, func(own *ownCheck) bool { return own.dispatched && own.jobs == 0 })
+	c.own = slices.DeleteFunc(c.own, (*ownCheck).hasReport)
 	c.unchecked, c.askAt, c.askDelay, c.lastHashed = true, 0, 0, hashedCheck{}
 	c.r.hashes.noteRestore()
 	c.r.replay.restart(j)

@@ -48,7 +48,9 @@ type runningHash struct {
 }
 
 func (h *stateHashes) allows(now time.Duration, purpose hashPurpose) bool {
-	if h.r.closing.begun && !(purpose == hashForSnapshot && h.r.closing.hashesSnapshot) {
+	// A hash cannot be cancelled, so during Close it needs time that was reserved for it.
+	hasReservedTime := purpose == hashForSnapshot && h.r.closing.hashesSnapshot
+	if h.r.closing.begun && !hasReservedTime {
 		return false
 	}
 	return now >= h.readyAt[purpose] && !slices.ContainsFunc(h.running, func(one runningHash) bool { return one.purpose == purpose })
@@ -133,10 +135,16 @@ func (h *stateHashes) load(*raft.State) error {
 	return nil
 }
 
+// checksSnapshots reports whether the state machine has a hash, and automatic checks are turned on.
+func (h *stateHashes) checksSnapshots() bool {
+	return h.r.checks.hasHasher && h.r.group.CheckInterval >= 0
+}
+
 // hashCapturedState hashes the state that the following captureJob captures, if the time budget allows it.
 func (h *stateHashes) hashCapturedState(now time.Duration) {
 	h.captured = apply.Observation{}
-	if h.r.checks.hasHasher && h.r.group.CheckInterval >= 0 && h.r.shared.records() != nil && h.allows(now, hashForSnapshot) {
+	canStoreHash := h.r.shared.records() != nil
+	if h.checksSnapshots() && canStoreHash && h.allows(now, hashForSnapshot) {
 		h.addObserveJob(true, hashForSnapshot, func(_ time.Duration, o apply.Observation) { h.captured = o })
 	}
 }
@@ -163,9 +171,12 @@ func (h *stateHashes) compareRestoredSnapshot(j *restoreJob) {
 	r := h.r
 	meta := j.stored.Snapshot
 	k := slices.IndexFunc(h.ofSnapshots, func(one wire.SnapshotHash) bool {
-		return one.Index == meta.Index && one.Size == meta.Size && one.Checksum == meta.Checksum && one.Build == r.checks.build
+		isSameFile := one.Index == meta.Index && one.Size == meta.Size && one.Checksum == meta.Checksum
+		return isSameFile && one.Build == r.checks.build // Another build may hash the same state differently.
 	})
-	if k < 0 || j.restoredIndex != meta.Index || !r.checks.hasHasher || r.group.CheckInterval < 0 {
+	hasStoredHash := k >= 0
+	isAtSnapshot := j.restoredIndex == meta.Index // The restore may have used an older snapshot, or the machine's own storage.
+	if !hasStoredHash || !isAtSnapshot || !h.checksSnapshots() {
 		return
 	}
 	want := h.ofSnapshots[k].Hash

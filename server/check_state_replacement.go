@@ -86,7 +86,9 @@ func (s *stateReplacement) checkReplaceable(force bool) error {
 	case !compare.IsMajority(last.membership, last.reports, func(one *wire.CheckReport) bool { return compare.SameState(one, source) }):
 		var missing []raft.ServerID
 		for _, v := range slices.Concat(last.membership.Voters, last.membership.Outgoing) {
-			if one := compare.ReportOf(last.reports, compare.ReplicaOf(v)); (one == nil || !one.Hashed) && !slices.Contains(missing, v.ID) {
+			one := compare.ReportOf(last.reports, compare.ReplicaOf(v))
+			lacksHash := one == nil || !one.Hashed
+			if lacksHash && !slices.Contains(missing, v.ID) {
 				missing = append(missing, v.ID)
 			}
 		}
@@ -110,7 +112,12 @@ func (s *stateReplacement) noteMessage(now time.Duration, m *raft.Message) (drop
 	if m.From == p.from {
 		p.heardAt = now
 	}
-	return m.Type == raft.MessageSnapshotOffer && (m.From != p.from || m.Snapshot.Index < p.executed)
+	if m.Type != raft.MessageSnapshotOffer {
+		return false
+	}
+	isFromOtherServer := m.From != p.from // The caller has asked for the state of that leader, and others may differ.
+	movesStateBack := m.Snapshot.Index < p.executed
+	return isFromOtherServer || movesStateBack
 }
 
 // turn asks the leader for a recent snapshot, or ends a replacement that cannot succeed.
@@ -181,8 +188,10 @@ func (s *stateReplacement) finishInstall(now time.Duration, index raft.Index) {
 	}
 	r.quarantine.distrustSnapshotsBefore(index)
 	r.quarantine.changeFindings(func(f *compare.Findings) {
+		// After a forced replacement, the log may lead to the discarded state, so no restore may execute across this index.
+		isForced := s.call != nil && s.call.force
 		// The last replicas with the discarded state are a minority, so their replacement needs no force.
-		if s.call != nil && s.call.force || f.MayHaveDiscardedState(r.checks.self, r.withoutWitnesses(r.membership)) {
+		if isForced || f.MayHaveDiscardedState(r.checks.self, r.withoutWitnesses(r.membership)) {
 			f.ReplayFrom = max(f.ReplayFrom, index+1)
 		}
 		f.Replaced, f.Restore = index, 0
@@ -197,10 +206,13 @@ func (s *stateReplacement) finishInstall(now time.Duration, index raft.Index) {
 // state, even if it only needs the snapshot to catch up: its state may be the correct one, although the majority differs.
 func (s *stateReplacement) keepStateBeforeInstall(now time.Duration, j *fetchJob) (wait bool) {
 	r, k := s.r, &s.keeping
+	hasCopy := k.done && k.err == nil
+	// A copy that was made for an earlier fetch still serves if no entry has been executed since.
+	isCopyCurrent := k.fetch == j || k.index == r.nextToApply-1
 	switch {
 	case r.quarantine.refusal == nil || !r.hasState() || r.nextToApply <= 1:
 		return false
-	case k.done && k.err == nil && (k.fetch == j || k.index == r.nextToApply-1):
+	case hasCopy && isCopyCurrent:
 		return false
 	case k.done && k.fetch == j:
 		err := fmt.Errorf("the state of this replica cannot be kept, so no snapshot replaces it; to give it up, run "+

@@ -69,7 +69,9 @@ func (f *Findings) Compare(check *wire.CheckRequest) {
 // widen merges a newly found difference into r. r.After and r.Through keep describing the earliest difference, because it
 // may have caused the later ones.
 func widen(r *wire.CheckRange, found wire.CheckRange) {
-	if r.Through == 0 || found.Through != 0 && found.Through < r.Through {
+	isFirst := r.Through == 0
+	isEarlier := found.Through != 0 && found.Through < r.Through
+	if isFirst || isEarlier {
 		r.After, r.Through = found.After, found.Through
 	}
 	r.Latest = max(r.Latest, found.Latest)
@@ -80,10 +82,17 @@ func SameState(a, b *wire.CheckReport) bool {
 	return a.Hashed && b.Hashed && a.StateHash == b.StateHash
 }
 
-// differentState reports whether two state hashes prove a difference. Different builds may hash differently, so their
-// hashes count only if both reports have Declared set.
+// differentState reports whether two state hashes prove a difference.
 func differentState(a, b *wire.CheckReport) bool {
-	return a.Hashed && b.Hashed && a.StateHash != b.StateHash && (a.Build == b.Build || a.Declared && b.Declared)
+	hashesDiffer := a.Hashed && b.Hashed && a.StateHash != b.StateHash
+	return hashesDiffer && hashAlike(a, b)
+}
+
+// hashAlike reports whether two replicas compute the same hash for the same state. Different builds may not, unless a
+// schema or a declared version defines both hashes. A healthy rollout would otherwise be reported as a difference.
+func hashAlike(a, b *wire.CheckReport) bool {
+	areBothDeclared := a.Declared && b.Declared
+	return a.Build == b.Build || areBothDeclared
 }
 
 // WithBuild compares a replica with those that run another build. It agrees if any of them has its state. It differs if
@@ -109,8 +118,7 @@ func AttributesDiffer(a, b uint64) bool { return a != 0 && b != 0 && a != b }
 func WithOtherAttributes(own *wire.CheckReport, reports []wire.CheckReport) (others []raft.ServerID) {
 	for i := range reports {
 		other := &reports[i]
-		canCompare := own.Build == other.Build || own.Declared && other.Declared
-		if canCompare && SameState(own, other) && AttributesDiffer(own.AttributeHash, other.AttributeHash) {
+		if hashAlike(own, other) && SameState(own, other) && AttributesDiffer(own.AttributeHash, other.AttributeHash) {
 			others = append(others, other.Replica.Server)
 		}
 	}
@@ -126,7 +134,9 @@ func compareStates(p *wire.CheckPair, check *wire.CheckRequest, a, b *wire.Check
 	case differentState(a, b):
 		p.StateCheck = check.ID
 		// A quarantine proves a difference within one build, even if this replica has missed the check that found it.
-		p.AcrossBuilds = (p.AcrossBuilds || p.State.Through == 0) && a.Build != b.Build && !a.Quarantined && !b.Quarantined
+		isWithinBuild := a.Build == b.Build || a.Quarantined || b.Quarantined
+		wasWithinBuild := p.State.Through != 0 && !p.AcrossBuilds
+		p.AcrossBuilds = !isWithinBuild && !wasWithinBuild
 		widen(&p.State, wire.CheckRange{After: p.StateAgreed, Through: check.Index, Latest: check.Index})
 	}
 }
@@ -174,7 +184,8 @@ func (f *Findings) DropFormerMembers(m raft.Membership) {
 func (f *Findings) MayHaveDiscardedState(self wire.CheckReplica, m raft.Membership) bool {
 	agreed := map[wire.CheckReplica]bool{self: true}
 	for _, p := range f.Pairs {
-		if (p.A == self || p.B == self) && p.StateAgreed >= f.ReplayFrom {
+		includesSelf := p.A == self || p.B == self
+		if includesSelf && p.StateAgreed >= f.ReplayFrom {
 			agreed[p.A], agreed[p.B] = true, true
 		}
 	}
@@ -279,7 +290,9 @@ func (f *Findings) difference(kind wire.DifferenceKind) (d wire.Difference, ok b
 		counts[p.A.Server]++
 		counts[p.B.Server]++
 		acrossBuilds = acrossBuilds && p.AcrossBuilds
-		if first.Through == 0 || r.Through < first.Through || r.Through == first.Through && r.After > first.After {
+		endsEarlier := first.Through == 0 || r.Through < first.Through
+		isNarrower := r.Through == first.Through && r.After > first.After
+		if endsEarlier || isNarrower {
 			first = r
 		}
 	}
@@ -355,7 +368,10 @@ func (f *Findings) Result(check *wire.CheckRequest, m raft.Membership) wire.Chec
 			one.Build, one.Hashed, one.StateHash, one.Saved, one.SaveError = r.Build, r.Hashed, r.StateHash, r.Saved, r.SaveError
 			result.Unchecked = append(result.Unchecked, r.Unchecked...)
 			v := VerdictFor(r, check.Reports, m)
-			one.Quarantined = v == VerdictMinority && !r.Released || v == VerdictNone && r.Quarantined
+			// The report describes the replica before this check's verdict.
+			entersQuarantine := v == VerdictMinority && !r.Released
+			staysQuarantined := v == VerdictNone && r.Quarantined
+			one.Quarantined = entersQuarantine || staysQuarantined
 			one.Outcome, one.Reason = outcomeOf(r, check.Reports, result.Differences, len(members))
 		}
 		result.Replicas = append(result.Replicas, one)
