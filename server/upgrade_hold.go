@@ -52,12 +52,19 @@ func (u *upgrades) heldSibling() (rules wire.Rules) {
 	defer h.mu.Unlock()
 	var oldest raft.GroupID
 	for id, g := range h.groups {
-		if p := g.program; (oldest == 0 || id < oldest) && g.application == u.r.identity.program.Name &&
-			p.VersionMin == u.own.VersionMin && p.VersionMax == u.own.VersionMax && slices.Equal(p.Schema, u.own.Schema) {
+		isOldest := oldest == 0 || id < oldest
+		if isOldest && u.runsProgramOf(g) {
 			oldest, rules = id, g.rules
 		}
 	}
 	return rules
+}
+
+// runsProgramOf reports whether this group's program has the application, the versions and the schema of a held group's.
+func (u *upgrades) runsProgramOf(g heldGroup) bool {
+	isSameApplication := g.application == u.r.identity.program.Name
+	hasSameVersions := g.program.VersionMin == u.own.VersionMin && g.program.VersionMax == u.own.VersionMax
+	return isSameApplication && hasSameVersions && slices.Equal(g.program.Schema, u.own.Schema)
 }
 
 // withHold changes a shard's first rules, so that the previous release of the application can still run it.

@@ -136,7 +136,14 @@ func (p *inspection) sendsSnapshotFirst() bool {
 	if r.quarantine.findings.ReplayFrom != 0 {
 		return true // The log leads to a state that an operator has discarded.
 	}
-	if !p.isLayer || r.retention.compacted > 0 || !r.snapshots.hasFile() || !p.trustsSnapshots() || r.CheckServable(newest) != nil {
+	if !p.isLayer {
+		return false
+	}
+	if r.retention.compacted > 0 {
+		return false // The log lacks the first entries, so the member gets a snapshot anyway.
+	}
+	hasSoundSnapshot := r.snapshots.hasFile() && p.trustsSnapshots() && r.CheckServable(newest) == nil
+	if !hasSoundSnapshot {
 		return false
 	}
 	if r.wayBack.isLost() {

@@ -23,7 +23,11 @@ func (u *upgrades) publishLevel() {
 		return
 	}
 	active := r.applier.Rules().Level
-	isNew := active == 0 && !r.group.ManualFinalize && (u.own.Initial || r.applier.Untouched())
+	mayFinalizeItself := active == 0 && !r.group.ManualFinalize
+	isNew := false
+	if mayFinalizeItself {
+		isNew = u.own.Initial || r.applier.Untouched()
+	}
 	mayRise := isNew || !r.hasState() || r.applied < u.storedCommit
 	// Load before storing, because this runs in every turn, and other groups read the same memory.
 	if limit, level := &r.shared.levelLimit, max(active, 1); limit.level.Load() != level || limit.mayRise.Load() != mayRise {

@@ -58,7 +58,8 @@ func (u *upgrades) awaitTableCheck(now time.Duration) {
 	usualDuration := peerWaitTimeouts*r.timeoutMax() + 2*r.hashes.cost
 	isAboutToEnd := now < t.began+usualDuration || len(r.hashes.running) > 0
 	// An action is answered after the activations that follow from it. A request for the status must not wait as long.
-	l.polling = u.isCheckingTables() && (isAboutToEnd || l.performed)
+	isWorthWaiting := isAboutToEnd || l.performed
+	l.polling = u.isCheckingTables() && isWorthWaiting
 	// After a start of all servers, the first commands may already need the table. During a rollout, commands continue.
 	hasServed := r.inflight.end != 0 || u.hasAdmitted()
 	l.pausing = l.polling && isAboutToEnd && !hasServed

@@ -71,7 +71,9 @@ func (w *wayBack) turn(time.Duration) {
 	case wasDropping && !w.dropping: // The fields have left the schema.
 		w.setLostFields("")
 	case !tooLong || r.snapshots.running:
-	case w.isLost() || r.shared.space == nil || r.space.Low || r.space.Full:
+	case w.isLost(): // A longer log would not bring the data back.
+		r.snapshots.require()
+	case r.shared.space == nil || r.space.Low || r.space.Full: // A longer log could fill the disk.
 		r.snapshots.require()
 	case w.dropping && !w.warned:
 		w.warned = true
