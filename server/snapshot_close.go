@@ -64,8 +64,9 @@ func (s *Server) snapshotBeforeClose(c *shutdownWaiter, until time.Duration) {
 	slices.SortStableFunc(groups, func(a, b *group) int { return cmp.Compare(replayBytes[b.id], replayBytes[a.id]) })
 	inTime := s.requestCloseSnapshots(groups, &closeBudget{until: until, syncTime: s.writer.recentSyncTime()})
 	skipped := slices.DeleteFunc(groups, func(g *group) bool {
-		ok, asked := inTime[g.id]
-		return ok || !asked && replayBytes[g.id] == 0
+		hadTime, asked := inTime[g.id]
+		neededNoTime := !asked && replayBytes[g.id] == 0
+		return hadTime || neededNoTime
 	})
 	if len(skipped) > 0 {
 		s.hub.publish([]Event{{Kind: EventProblem, Group: skipped[0].id, Err: fmt.Errorf("%w in %d of %d groups, so the next program "+
@@ -135,10 +136,15 @@ func (c *closeSnapshot) estimate() (snapshot, hash time.Duration) {
 		snapshot = max(0, r.snapshots.duration-2*syncsPerFile*c.syncTime())
 	}
 	hash, executed := snapshot, r.snapshots.replayTime
-	if r.hashes.lastTook > 0 && (!r.snapshots.measured || r.hashes.executedSince <= executed+r.hashes.lastTook) {
+	isHashMeasured := r.hashes.lastTook > 0
+	isOnlyHashMeasured := isHashMeasured && !r.snapshots.measured
+	// The hash's own duration counts, unless the last snapshot is a clearly more recent measurement.
+	isHashRecent := isHashMeasured && r.hashes.executedSince <= executed+r.hashes.lastTook
+	if isOnlyHashMeasured || isHashRecent {
 		hash, executed = r.hashes.lastTook, r.hashes.executedSince
 	}
-	if r.hashes.lastTook > 0 && !r.snapshots.measured || snapshot < hash/2 { // A much slower hash means that the state has grown.
+	hasGrown := snapshot < hash/2 // A much slower hash means that the state has grown.
+	if isOnlyHashMeasured || hasGrown {
 		snapshot = hashesPerSnapshot * hash
 	}
 	return snapshot*3/2 + 2*executed, hash*3/2 + 2*executed
@@ -186,7 +192,13 @@ func (c *closeSnapshot) markLaterEntries(now time.Duration) {
 	c.led = c.led || r.role == raft.RoleLeader
 	if c.led {
 		r.replay.setClosed(0)
-	} else if last := max(c.index, r.replay.replayEnd); r.tail.Next-1 > last && c.reserve(now, 0, 1) {
+		return
+	}
+	last := max(c.index, r.replay.replayEnd)
+	if hasLaterEntries := r.tail.Next-1 > last; !hasLaterEntries {
+		return
+	}
+	if c.reserve(now, 0, 1) {
 		r.replay.setClosed(last)
 	}
 }
@@ -204,7 +216,9 @@ func (c *closeSnapshot) startSnapshot(now time.Duration) bool {
 		return false
 	}
 	c.starting = true
-	c.hashesSnapshot = now >= c.r.hashes.readyAt[hashForSnapshot] && c.reserve(now, hash, files)
+	if now >= c.r.hashes.readyAt[hashForSnapshot] {
+		c.hashesSnapshot = c.reserve(now, hash, files)
+	}
 	c.r.snapshots.suggest(c.index)
 	c.r.snapshots.turn(now)
 	c.starting = false

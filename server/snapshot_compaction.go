@@ -94,7 +94,8 @@ func (f retentionFacts) entryLimit(covered raft.Index) raft.Index {
 	}
 	// A member that lacks even one deleted entry must fetch the whole state. With regular snapshots, only a member that
 	// has just needed one is worth extra log, and only while there is space for the next snapshot.
-	if f.onDemand || f.catchingUp && !f.space.Low {
+	protectsCatchUp := f.catchingUp && !f.space.Low
+	if f.onDemand || protectsCatchUp {
 		return min(through, max(f.neededFrom-1, f.sizes.compactionIndex(covered, f.keepBytes+f.lagBytes), reclaimed))
 	}
 	return through
@@ -150,7 +151,10 @@ func (j *compactJob) Step() (done bool) {
 		j.retryableErr = fmt.Errorf("list snapshots: %w", err)
 	}
 	kept, drop := j.selectSnapshots(list)
-	if len(kept) < snapshotsKept || !j.compactLog(min(kept[1].Index, j.limit)) {
+	if len(kept) < snapshotsKept {
+		return done // Without a fallback, only the log can replace a damaged snapshot.
+	}
+	if !j.compactLog(min(kept[1].Index, j.limit)) {
 		return done
 	}
 	for _, meta := range j.bases.withoutBases(drop, j.compactedThrough, kept[1].Index) {
@@ -217,11 +221,7 @@ func (j *compactJob) compactBehindSynced() {
 		return
 	}
 	j.retryableErr = j.snapshots.Remove(j.synced.AsSyncPoint()) // removes abandoned transfers and unreadable files
-	j.retryableErr = errors.Join(j.retryableErr, removeSnapshots(j.snapshots, j.group, func(meta raft.SnapshotMeta) bool {
-		// Keep any snapshot with a higher index, because its installation may be in progress. If it is never used, a later
-		// compaction removes it.
-		return meta.Index <= j.synced.Index && !meta.Same(j.synced) && (meta.Index == j.synced.Index || !slices.Contains(j.offered, meta.Index))
-	}))
+	j.retryableErr = errors.Join(j.retryableErr, removeSnapshots(j.snapshots, j.group, j.isReplacedBySynced))
 	j.retryableErr = errors.Join(j.retryableErr, removeSnapshots(j.snapshots, apply.RecoveryGroup(j.group), func(meta raft.SnapshotMeta) bool {
 		return meta.Index <= j.synced.Index
 	}))
@@ -229,6 +229,19 @@ func (j *compactJob) compactBehindSynced() {
 		j.retryableErr = fmt.Errorf("cannot remove the snapshots that are no longer needed: %w", j.retryableErr)
 	}
 	j.compactLog(j.limit)
+}
+
+// isReplacedBySynced reports whether a snapshot may be removed, now that the log points to j.synced.
+func (j *compactJob) isReplacedBySynced(meta raft.SnapshotMeta) bool {
+	switch {
+	case meta.Index > j.synced.Index:
+		return false // Its installation may be in progress. If it is never used, a later compaction removes it.
+	case meta.Same(j.synced):
+		return false // The log points to it.
+	case meta.Index == j.synced.Index:
+		return true
+	}
+	return !slices.Contains(j.offered, meta.Index) // Otherwise a member would have to begin its download again.
 }
 
 // compactLog deletes the entries up to through, if there are any. It returns false if the log has failed.

@@ -117,10 +117,10 @@ func (j *fetchJob) wantUpTo(bytesMax int64) (request transport.ChunkRequest, ok 
 			return request, false
 		}
 	}
-	for !j.ended && j.err == nil && len(j.missing) > 0 && j.missing[0].from-j.offset >= fetchAheadBytesMax {
+	for j.hasMoreToRequest() && j.missing[0].from-j.offset >= fetchAheadBytesMax {
 		j.changed.Wait()
 	}
-	if j.ended || j.err != nil || len(j.missing) == 0 {
+	if !j.hasMoreToRequest() {
 		return request, false
 	}
 	next := &j.missing[0]
@@ -132,6 +132,9 @@ func (j *fetchJob) wantUpTo(bytesMax int64) (request transport.ChunkRequest, ok 
 	}
 	return request, true
 }
+
+// hasMoreToRequest reports whether the job is running, and a range remains to be requested. The caller must hold mu.
+func (j *fetchJob) hasMoreToRequest() bool { return !j.ended && j.err == nil && len(j.missing) > 0 }
 
 func (j *fetchJob) openFile(meta raft.SnapshotMeta) error {
 	if j.stream != nil {
@@ -168,17 +171,21 @@ func (j *fetchJob) Take(request transport.ChunkRequest, chunk transport.Chunk, e
 	}
 	n, end := int64(len(chunk.Bytes)), request.Offset+int64(request.BytesMax)
 	endsStream := j.stream != nil && chunk.Last
+	makesProgress := n > 0 || endsStream // Otherwise the same range could be requested for ever.
+	fitsRequest := chunk.Offset == request.Offset && n <= int64(request.BytesMax)
+	isUsable := makesProgress && fitsRequest
 	switch {
 	case j.ctx.Err() != nil:
 		j.end(j.ctx.Err())
 		return
-	case err == nil && (chunk.Offset != request.Offset || n == 0 && !endsStream || n > int64(request.BytesMax)):
+	case err == nil && !isUsable:
 		err = fmt.Errorf("%w: received %d bytes at offset %d, but requested %d at offset %d", transport.ErrChunkRefused, n, chunk.Offset, request.BytesMax, request.Offset)
 	}
 	if err != nil {
 		j.requestAgain(request.Offset, end)
 		j.failures++
-		if j.failures >= fetchFailuresMax && j.stream == nil || errors.Is(err, transport.ErrChunkRefused) {
+		hasFailedTooOften := j.failures >= fetchFailuresMax && j.stream == nil // A stream cannot resume, so it keeps trying.
+		if hasFailedTooOften || errors.Is(err, transport.ErrChunkRefused) {
 			j.end(err)
 		}
 		return
@@ -400,7 +407,9 @@ func (f *snapshotFetcher) turn(time.Duration) {
 	if f.unfit != 0 && f.r.applied >= f.unfit {
 		f.clearProblem()
 	}
-	if f.failed != 0 && f.r.applied >= f.failed && f.r.hasState() && f.r.quarantine.refusal == nil {
+	hasReachedFailed := f.failed != 0 && f.r.applied >= f.failed
+	// The index alone proves nothing if the replica needs the snapshot to replace a lost or wrong state.
+	if hasReachedFailed && f.r.hasState() && f.r.quarantine.refusal == nil {
 		f.failed = 0
 		f.r.emitEvent(Event{Kind: EventProblem, Err: errors.New("resolved: this server has caught up after a failed snapshot fetch")})
 	}

@@ -173,22 +173,31 @@ func (s *snapshotter) noteStateBytes(bytes int64) {
 // useWritten lets the log point to a written snapshot, or detaches the snapshot if a restart from it could lose data.
 func (s *snapshotter) useWritten(meta raft.SnapshotMeta, origin snapshotOrigin) {
 	r := s.r
-	if (!origin.optional || r.inspection.trustsSnapshots()) && r.wayBack.admits(meta.Index, origin.found.Dropped) {
-		r.hashes.storeSnapshotHash(meta)
-		if r.wayBack.isLost() { // Store the report first, so that a crash cannot hide the loss.
-			r.replay.flush(r.now, func(time.Duration) { s.written = &meta })
-		} else {
-			s.written = &meta
-		}
+	if origin.optional && !r.inspection.trustsSnapshots() { // The snapshot may lack data that the log still has.
+		s.detachWritten(meta, origin)
 		return
 	}
+	if !r.wayBack.admits(meta.Index, origin.found.Dropped) {
+		s.detachWritten(meta, origin)
+		return
+	}
+	r.hashes.storeSnapshotHash(meta)
+	if r.wayBack.isLost() { // Store the report first, so that a crash cannot hide the loss.
+		r.replay.flush(r.now, func(time.Duration) { s.written = &meta })
+	} else {
+		s.written = &meta
+	}
+}
+
+// detachWritten ends a snapshot to which the log must not point. Its callers succeed, and another snapshot stays wanted.
+func (s *snapshotter) detachWritten(meta raft.SnapshotMeta, origin snapshotOrigin) {
 	s.logBytes += origin.logBytes
 	if origin.optional {
 		s.suggested = max(s.suggested, meta.Index)
 	} else {
 		s.request()
 	}
-	r.wayBack.detach(meta.Index, func() {
+	s.r.wayBack.detach(meta.Index, func() {
 		s.running, s.failures, s.paced, s.routine = false, 0, false, false
 		s.setProblem(nil)
 		s.answerCalls(nil)

@@ -66,12 +66,12 @@ func (s *snapshotter) startOnDemand(now time.Duration) {
 		return
 	}
 	forMember := now >= s.nextFileTime(now)
-	if len(s.nextCalls) > 0 && !forMember && s.hasFile() && r.nextToApply == s.newestIndex+1 && r.CheckServable(s.newestIndex) == nil {
+	if len(s.nextCalls) > 0 && !forMember && s.hasCurrentFile() {
 		s.currentCalls, s.nextCalls = s.nextCalls, nil
 		s.answerOnDemand(now) // the newest snapshot is up to date
 	}
 	switch {
-	case len(s.nextCalls) > 0 && r.leader == 0 && r.isUploading() && !s.hasFile() && !slices.ContainsFunc(s.nextCalls, isBackupCall):
+	case len(s.nextCalls) > 0 && s.needsRecoveryFile():
 		s.currentCalls, s.nextCalls, d.syncDue = s.nextCalls, nil, true
 		s.saveState(apply.RecoveryGroup(r.group.ID), func(_ time.Duration, _ raft.Index, err error) { s.answerCalls(err) })
 	case forMember || len(s.nextCalls) > 0:
@@ -88,6 +88,22 @@ func (s *snapshotter) startOnDemand(now time.Duration) {
 		r.retention.measureLog()
 		r.addJob(&syncJob{applier: r.applier})
 	}
+}
+
+// hasCurrentFile reports whether the log points to a file that has the current state, and may be served.
+func (s *snapshotter) hasCurrentFile() bool {
+	coversAllEntries := s.r.nextToApply == s.newestIndex+1
+	return s.hasFile() && coversAllEntries && s.r.CheckServable(s.newestIndex) == nil
+}
+
+// needsRecoveryFile reports whether the waiting calls get a file that only `oarlock recover` reads.
+func (s *snapshotter) needsRecoveryFile() bool {
+	// A rollback's open upload prevents a snapshot, and without a leader it does not end.
+	isStuckInUpload := s.r.leader == 0 && s.r.isUploading()
+	if !isStuckInUpload || s.hasFile() {
+		return false
+	}
+	return !slices.ContainsFunc(s.nextCalls, isBackupCall) // A backup cannot use such a file.
 }
 
 // onDemandDeadline returns when startOnDemand needs a turn, or raft.Never.
@@ -114,14 +130,17 @@ func (s *snapshotter) nextFileTime(now time.Duration) time.Duration {
 	return raft.Never
 }
 
-// nextSyncTime returns when the next sync point is due, or raft.Never. A server without a leader keeps its files,
-// because `oarlock recover` may need them.
+// nextSyncTime returns when the next sync point is due, or raft.Never. A sync point removes the snapshot files.
 func (s *snapshotter) nextSyncTime(now time.Duration) time.Duration {
 	r, d := s.r, &s.demand
 	switch {
 	case !d.syncDue && !s.wanted && s.logBytes < min(syncBytesMax, r.group.SnapshotLogBytes):
 		return raft.Never
-	case !d.syncs || r.leader == 0 || r.isUploading() || r.identity.mayBeWrongProgram() || d.pins.Load() > 0:
+	case !d.syncs || r.isUploading() || r.identity.mayBeWrongProgram():
+		return raft.Never
+	case r.leader == 0: // `oarlock recover` may need the files.
+		return raft.Never
+	case d.pins.Load() > 0: // A backup has yet to open its file.
 		return raft.Never
 	case !s.hasFile() || r.space.Full:
 		return 0
@@ -167,8 +186,13 @@ func (s *snapshotter) trackDemand(now time.Duration) {
 // returns false for a regular snapshot, for which the caller must call finishSnapshot.
 func (s *snapshotter) finishOnDemand(now time.Duration, meta raft.SnapshotMeta, fetched bool) bool {
 	d := &s.demand
-	s.pointer, d.syncDue = meta, d.syncs && (fetched || !meta.IsSyncPoint())
-	if fetched && !s.onDemand() || !fetched && !d.running {
+	isOwnSyncPoint := !fetched && meta.IsSyncPoint() // After any other pointer, files may remain to be removed.
+	s.pointer, d.syncDue = meta, d.syncs && !isOwnSyncPoint
+	isOnDemand := d.running
+	if fetched {
+		isOnDemand = s.onDemand()
+	}
+	if !isOnDemand {
 		return false
 	}
 	s.newestIndex = max(s.newestIndex, meta.Index)
@@ -181,7 +205,9 @@ func (s *snapshotter) finishOnDemand(now time.Duration, meta raft.SnapshotMeta, 
 		return true
 	}
 	// Clear earlier snapshot failures, unless this was only a sync point and a member still needs a snapshot.
-	if need := s.r.node.SnapshotDemand(now, s.r.memberTimeout()); !meta.IsSyncPoint() || !need.Behind && need.Index == 0 {
+	need := s.r.node.SnapshotDemand(now, s.r.memberTimeout())
+	memberNeedsSnapshot := need.Behind || need.Index != 0
+	if !meta.IsSyncPoint() || !memberNeedsSnapshot {
 		s.failures = 0
 		s.setProblem(nil)
 	}
@@ -231,7 +257,8 @@ func (g *group) pinSnapshot() (release func()) {
 // is restored, so until then it is assumed for any state machine that has opted in.
 func (s *snapshotter) updateReserve() {
 	bytes := s.bytes
-	if s.demand.syncs && (s.onDemand() || !s.r.hasState()) {
+	isAssumedOnDemand := s.demand.syncs && !s.r.hasState()
+	if s.onDemand() || isAssumedOnDemand {
 		bytes = 0
 	}
 	s.r.shared.space.reserveSnapshot(s.r.group.ID, bytes)

@@ -58,11 +58,15 @@ func (l *logRetention) turn(now time.Duration) {
 			counted = min(stored, sizes.totalBytes-l.dueBytes)
 		}
 	}
-	grown := counted - l.reportedCounted
-	if stored < l.reportedStored || grown < 0 || grown > l.reportedCounted/sizeResolution || stored-l.reportedStored > l.reportedStored/sizeResolution {
+	if isWorthReporting(stored, l.reportedStored) || isWorthReporting(counted, l.reportedCounted) {
 		l.reportedStored, l.reportedCounted = stored, counted
 		r.shared.logBudget.report(&l.share, stored, counted)
 	}
+}
+
+// isWorthReporting reports whether a size has shrunk, or has grown noticeably. Each report takes a lock that all groups share.
+func isWorthReporting(size, reported int64) bool {
+	return size < reported || size-reported > reported/sizeResolution
 }
 
 // takeBudgetRequest handles the logBudget's request to shrink this log. It sets l.due to the last entry that must be deleted.
@@ -88,7 +92,9 @@ func (l *logRetention) lastUnreadable() raft.Index {
 // That is the case if they are unreadable, or if they exceed the budget while the logs are over twice their limit.
 func (l *logRetention) mustFreeLog() bool {
 	newest := l.r.snapshots.newestIndex
-	return l.lastUnreadable() > newest || l.due > newest && l.r.shared.logBudget.overdrawn()
+	areUnreadable := l.lastUnreadable() > newest
+	areFarOverBudget := l.due > newest && l.r.shared.logBudget.overdrawn()
+	return areUnreadable || areFarOverBudget
 }
 
 // deadline returns when logRetention.reclaim has work to do, or raft.Never.
@@ -132,6 +138,7 @@ func (l *logRetention) reclaim(now time.Duration) {
 	case r.applied > r.snapshots.newestIndex:
 		l.requestSnapshot()
 	case !r.isOnlyVoter() && l.damaged != r.snapshots.newestIndex && r.CheckServable(r.snapshots.newestIndex) == nil:
+		// Only one snapshot remains, so other voters must have the state in case that snapshot is damaged later.
 		l.compact(now, compactToNewest, min(through, r.snapshots.newestIndex), jobPace{})
 	case r.node.Role() == raft.RoleLeader && r.tail.Next == r.applied+1:
 		// Append a no-op: compaction requires a second snapshot, which requires a new entry. If Propose fails, the next call
@@ -216,7 +223,11 @@ func (w *unreadableWatch) check() {
 			w.s.SetProblem(name(u.Group), fmt.Errorf("the log cannot free disk space, because entry %d of group %d is unreadable (%w); "+
 				"the server removes the entry as soon as its snapshots cover it; if this problem stays, replace the disk", u.Last, u.Group, u.Err))
 		}
-		if g := w.s.group(u.Group); g != nil && g.replica.markUnreadable(u.Last) {
+		g := w.s.group(u.Group)
+		if g == nil {
+			continue
+		}
+		if g.replica.markUnreadable(u.Last) {
 			g.requestTurn()
 		}
 	}

@@ -83,25 +83,20 @@ func (j *restoreJob) finish(r *replica, now time.Duration) {
 	case j.err != nil:
 		r.fail(j.err)
 		return
-	case j.atStartup && r.incoming.finishStart(now, j.stored.Installing, &j.recovery):
+	}
+	if j.atStartup {
+		if r.incoming.finishStart(now, j.stored.Installing, &j.recovery) {
+			return
+		}
+	}
+	if j.recovery.Lost != nil {
+		r.handleLostState(now, j.recovery.Lost)
 		return
-	case errors.Is(j.recovery.Lost, apply.ErrErased):
-		r.restoreErr = j.recovery.Lost
-		r.node.NeedSnapshot(now, true)
-		return
-	case errors.Is(j.recovery.Lost, apply.ErrStateMissing) && r.isOnlyVoter():
-		// Fail without ErrDamaged: the store is intact, and must not be marked for repair.
-		r.fail(fmt.Errorf("%w; this server is the group's only voter, so no leader can send it the state: put the state machine's "+
-			"storage back, or create a new cluster from a backup", j.recovery.Lost))
-		return
-	case j.recovery.Lost != nil && r.isOnlyVoter():
-		r.fail(fmt.Errorf("%w: %w; this server is the group's only voter, so it cannot fetch a snapshot from a leader: restore the snapshot file from a copy", persistentlog.ErrDamaged, j.recovery.Lost))
-		return
-	case j.recovery.Lost != nil:
-		r.awaitSnapshot(now, j.recovery.Lost)
-		return
-	case j.jump != nil && r.installJump(now, j.jump):
-		return
+	}
+	if j.jump != nil {
+		if r.installJump(now, j.jump) {
+			return
+		}
 	}
 	if j.recovery.Damaged != nil {
 		r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("a snapshot is damaged, so the older one at entry %d was restored: %w", j.restoredIndex, j.recovery.Damaged)})
@@ -127,6 +122,23 @@ func (j *restoreJob) finish(r *replica, now time.Duration) {
 	r.inflight.failCovered()
 	r.checks.restart(now, j)
 	r.node.Applied(now, r.applied, j.nextTimer, j.hasTimer)
+}
+
+// handleLostState asks for the state that a restore could not rebuild, or stops the replica if no leader can send it.
+func (r *replica) handleLostState(now time.Duration, lost error) {
+	switch {
+	case errors.Is(lost, apply.ErrErased):
+		r.restoreErr = lost
+		r.node.NeedSnapshot(now, true)
+	case !r.isOnlyVoter():
+		r.awaitSnapshot(now, lost)
+	case errors.Is(lost, apply.ErrStateMissing):
+		// Fail without ErrDamaged: the store is intact, and must not be marked for repair.
+		r.fail(fmt.Errorf("%w; this server is the group's only voter, so no leader can send it the state: put the state machine's "+
+			"storage back, or create a new cluster from a backup", lost))
+	default:
+		r.fail(fmt.Errorf("%w: %w; this server is the group's only voter, so it cannot fetch a snapshot from a leader: restore the snapshot file from a copy", persistentlog.ErrDamaged, lost))
+	}
 }
 
 // awaitSnapshot asks the leader for a snapshot, because the state cannot be rebuilt from this server's own data.

@@ -83,7 +83,9 @@ func (l *logSizeIndex) beginAfter(through, next raft.Index) {
 	}
 	first := logMark{index: through + 1, bytes: l.bytesBefore(through + 1)}
 	l.dropThrough(through)
-	if first.index < next && (len(l.marks) == 0 || l.marks[0].index > first.index) {
+	entriesRemain := first.index < next
+	hasMark := len(l.marks) > 0 && l.marks[0].index <= first.index
+	if entriesRemain && !hasMark {
 		l.marks = slices.Insert(l.marks, 0, first)
 	}
 }

@@ -27,7 +27,13 @@ const lowSpaceSnapshotInterval = time.Minute
 // space for it. When the disk becomes full, it takes another, because nothing else would compact the entries written in between.
 func (w *spaceWatch) update(now time.Duration, update *persistentlog.SpaceState) {
 	if update != nil {
-		w.snapshotDue = (update.Low || update.Full) && (w.snapshotDue || !w.Low || update.Full && !w.Full)
+		isShort := update.Low || update.Full
+		becomesFull := update.Full && !w.Full
+		if !isShort {
+			w.snapshotDue = false
+		} else if !w.Low || becomesFull {
+			w.snapshotDue = true
+		}
 		w.SpaceState = *update
 		w.r.node.SetFull(now, update.Full)
 	}
@@ -41,15 +47,19 @@ func (w *spaceWatch) update(now time.Duration, update *persistentlog.SpaceState)
 // needsSecondSnapshot reports whether one snapshot has freed too little, and another is small enough to do no harm. The log
 // keeps the entries after the older of two snapshots, so a small state could otherwise fill the disk with them.
 func (w *spaceWatch) needsSecondSnapshot() bool {
-	return w.secondDue && w.Low && !w.Full && w.r.snapshots.bytes < w.ReserveMax/4
+	isOnlyLow := w.Low && !w.Full
+	isSmall := w.r.snapshots.bytes < w.ReserveMax/4
+	return w.secondDue && isOnlyLow && isSmall
 }
 
 // deadline returns when low disk space triggers the next snapshot.
 func (w *spaceWatch) deadline() time.Duration {
+	retriesOnFullDisk := w.Full && w.r.snapshots.failed
+	isDue := w.snapshotDue || w.needsSecondSnapshot() || retriesOnFullDisk
 	switch {
 	case w.Deleted: // A snapshot frees nothing, and a compaction would fail and stop the server.
 		return raft.Never
-	case !w.snapshotDue && !w.needsSecondSnapshot() && !(w.Full && w.r.snapshots.failed):
+	case !isDue:
 		return raft.Never
 	case w.snapshotTriedAt == 0:
 		return 0

@@ -101,7 +101,8 @@ func (s *snapshotter) isWanted() bool { return s.wanted && !s.isPostponed() }
 // isSuggested reports whether an optional snapshot is due.
 func (s *snapshotter) isSuggested() bool {
 	r := s.r
-	return s.newestIndex < s.suggested && s.suggested <= r.applied && s.maySchedule() && r.inspection.trustsSnapshots()
+	wouldCoverSuggested := s.newestIndex < s.suggested && s.suggested <= r.applied
+	return wouldCoverSuggested && s.maySchedule() && r.inspection.trustsSnapshots()
 }
 
 // maySchedule reports whether the replica may take a snapshot that no caller has asked for.
@@ -127,18 +128,26 @@ const followerSnapshotInterval = time.Minute
 // existing snapshot may be damaged, older than the one that the follower has lost, or older than an oversized entry. If
 // nothing was executed since the last snapshot, the new one is taken after the next entry.
 func (s *snapshotter) requestForFollower(now time.Duration) {
-	due := s.lastForFollowerAt == 0 || now-s.lastForFollowerAt >= followerSnapshotInterval
+	if s.r.role != raft.RoleLeader {
+		return
+	}
+	isFirst, sinceLast := s.lastForFollowerAt == 0, now-s.lastForFollowerAt
+	isDue := isFirst || sinceLast >= followerSnapshotInterval
 	// Ignore the interval after a membership change: a server that was erased and is added back cannot use a snapshot from
 	// before its removal.
-	if members := s.r.committed.Load(); s.r.role == raft.RoleLeader && (due || members != nil && members.Index > s.lastForFollowerIndex) {
-		// Move a frozen pointer only if the follower keeps asking, because the existing snapshot or the log may serve it.
-		if s.r.wayBack.isFrozen() && (s.lastForFollowerAt == 0 || now-s.lastForFollowerAt >= 2*followerSnapshotInterval) {
-			s.request()
-		} else {
-			s.requestNewer()
-		}
-		s.lastForFollowerAt, s.lastForFollowerIndex = now, s.r.commit
+	members := s.r.committed.Load()
+	membersHaveChanged := members != nil && members.Index > s.lastForFollowerIndex
+	if !isDue && !membersHaveChanged {
+		return
 	}
+	// Move a frozen pointer only if the follower keeps asking, because the existing snapshot or the log may serve it.
+	keepsAsking := !isFirst && sinceLast < 2*followerSnapshotInterval
+	if s.r.wayBack.isFrozen() && !keepsAsking {
+		s.request()
+	} else {
+		s.requestNewer()
+	}
+	s.lastForFollowerAt, s.lastForFollowerIndex = now, s.r.commit
 }
 
 // turn starts a snapshot if one is due or requested, and none is running.
@@ -169,8 +178,11 @@ func (s *snapshotter) turn(now time.Duration) {
 		s.answerCalls(nil) // the newest snapshot is up to date
 		return
 	}
-	if s.routine = !urgent && len(s.nextCalls) == 0; s.routine && s.postpone(now) {
-		return
+	s.routine = !urgent && len(s.nextCalls) == 0
+	if s.routine {
+		if s.postpone(now) {
+			return
+		}
 	}
 	s.paced = !urgent && now < s.nextSnapshotTime() && allPaced(s.nextCalls)
 	s.currentCalls, s.nextCalls = s.nextCalls, nil
@@ -197,9 +209,20 @@ func (s *snapshotter) isHeld() bool { return s.r.quarantine.refusal != nil || s.
 // backup depends on it. The log's growth counts as such a reason once it would have forced two regular snapshots.
 func (s *snapshotter) needsQueue() bool {
 	r := s.r
-	return s.isWanted() || !allPaced(s.nextCalls) || s.logBytes/2 >= r.group.logBytesPerSnapshot() || r.space.Low || r.space.Full ||
-		r.fetcher.job != nil || !r.restoring.IsZero() || r.isUploading() || s.isHeld() || r.upgrades.leader.polling || r.closing.begun ||
-		r.node.SnapshotDemand(r.now, r.memberTimeout()) != raft.SnapshotDemand{} && s.onDemand()
+	switch {
+	case s.isWanted() || !allPaced(s.nextCalls): // The next snapshot waits for this one.
+		return true
+	case s.logBytes/2 >= r.group.logBytesPerSnapshot() || r.space.Low || r.space.Full: // The log must be compacted.
+		return true
+	case r.fetcher.job != nil || !r.restoring.IsZero() || r.isUploading(): // The state is about to be replaced.
+		return true
+	case s.isHeld() || r.upgrades.leader.polling: // A saved state or an upgrade may need a snapshot of its own.
+		return true
+	case r.closing.begun:
+		return true
+	}
+	memberNeedsSnapshot := r.node.SnapshotDemand(r.now, r.memberTimeout()) != raft.SnapshotDemand{}
+	return memberNeedsSnapshot && s.onDemand()
 }
 
 // snapshotIntervalFactor is the minimum interval between snapshots, as a multiple of the last snapshot's duration.

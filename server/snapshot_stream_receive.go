@@ -119,7 +119,10 @@ func (s *incomingStream) load(stored *raft.State) error {
 	if err != nil {
 		return fmt.Errorf("server: load group %d: %w", r.group.ID, err)
 	}
-	if !meta.IsZero() && meta.Term <= stored.Hard.Term && r.node.BeginInstall(r.now, meta) {
+	if meta.IsZero() || meta.Term > stored.Hard.Term {
+		return nil
+	}
+	if r.node.BeginInstall(r.now, meta) {
 		s.interrupted = new(meta)
 	}
 	return nil
@@ -164,8 +167,9 @@ func (s *incomingStream) admitMessage(now time.Duration, m *raft.Message) bool {
 // cannot begin now. The leader repeats its offer.
 func (s *incomingStream) start(install raft.Install) *fetchJob {
 	r := s.r
+	awaitsInitialRestore := !r.restored && r.restoreErr == nil
 	// A pending restore of a file would run after the stream's, and replace the newer state.
-	busy := s.job != nil || !r.restoring.IsZero() || !r.restored && r.restoreErr == nil
+	busy := s.job != nil || !r.restoring.IsZero() || awaitsInitialRestore
 	if busy || !s.accepts() || s.lacksSpace() {
 		r.node.InstallFailed(r.now, install.Snapshot, false)
 		return nil
@@ -213,8 +217,9 @@ func (s *incomingStream) turn(now time.Duration) {
 		j.received, j.advancedAt = received, now
 	}
 	s.setNote(fmt.Errorf("group %d has received %s of the state that server %d streams", r.group.ID, formatMiB(j.received), j.fetch.install.From))
+	logSuffices := r.restoreErr == nil && r.commit >= j.meta.Index
 	switch {
-	case r.term != j.term, !s.accepts(), r.restoreErr == nil && r.commit >= j.meta.Index:
+	case r.term != j.term, !s.accepts(), logSuffices:
 		s.cancel(errStreamObsolete)
 	case now-j.advancedAt >= streamStallTimeout:
 		s.cancel(fmt.Errorf("server %d has sent no part of its stream for %v", j.fetch.install.From, streamStallTimeout))
@@ -287,7 +292,12 @@ func streamRefusal(q *query) error {
 
 // blocksQueries reports whether queries wait for a stream's restore.
 func (s *incomingStream) blocksQueries() bool {
-	return s.job != nil && (s.job.switching || !s.r.applier.ConcurrentQueries())
+	if s.job == nil {
+		return false
+	}
+	// Only a machine that allows concurrent queries can serve its old state during the restore, and only until the switch.
+	servesOldState := s.r.applier.ConcurrentQueries() && !s.job.switching
+	return !servesOldState
 }
 
 func (s *incomingStream) deadline() time.Duration {

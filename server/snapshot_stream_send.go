@@ -102,7 +102,8 @@ func (o *outgoingStreams) noteMessage(now time.Duration, m *raft.Message) {
 	}
 	from := senderOf(m)
 	// Only raft.Node.InstallFailed rejects without a round.
-	if s := o.find(from); s != nil && m.Reject && m.Round == 0 && m.Term == o.r.term && m.PrevIndex == s.meta.Index {
+	isFailedInstall := m.Reject && m.Round == 0 && m.Term == o.r.term
+	if s := o.find(from); s != nil && isFailedInstall && m.PrevIndex == s.meta.Index {
 		if m.WantSnapshot {
 			o.countFailure(now, from)
 		}
@@ -130,7 +131,9 @@ func (o *outgoingStreams) turn(now time.Duration) {
 	}
 	for _, d := range o.demands {
 		to := raft.Member{ID: d.Member.ID, Store: d.Member.Store}
-		if o.find(to) == nil && now >= o.retryAt && r.applied >= d.Index && o.serves(to) && o.canCapture() {
+		isDue := o.find(to) == nil && now >= o.retryAt
+		isStateNewEnough := r.applied >= d.Index // A member that has lost its state may be unable to use an older one.
+		if isDue && isStateNewEnough && o.serves(to) && o.canCapture() {
 			o.capture(to)
 		}
 	}
@@ -168,8 +171,10 @@ func (o *outgoingStreams) obstacle(now time.Duration, s *outgoingStream) error {
 		timeout = streamInstallTimeout
 	}
 	// An open snapshot keeps the values that commands overwrite, which are about as large as the commands.
+	heldBytes := r.retention.sizes.totalBytes - s.logBytes
 	space := r.shared.space.lastKnown()
-	outgrowsDisk := r.space.Full || r.space.Low && space != nil && r.retention.sizes.totalBytes-s.logBytes > space.Free
+	exceedsLowSpace := r.space.Low && space != nil && heldBytes > space.Free
+	outgrowsDisk := r.space.Full || exceedsLowSpace
 	switch {
 	case outgrowsDisk && !s.seen.Sent:
 		return errors.New("the leader needs the disk space that the stream holds")
@@ -290,7 +295,8 @@ func (o *outgoingStreams) offer(now time.Duration, s *outgoingStream, image *app
 // oldestRead returns the lowest index of a stream that a member is reading, or zero.
 func (o *outgoingStreams) oldestRead() (index raft.Index) {
 	for _, s := range o.open {
-		if s.seen.Started && (index == 0 || s.meta.Index < index) {
+		isOldest := index == 0 || s.meta.Index < index
+		if s.seen.Started && isOldest {
 			index = s.meta.Index
 		}
 	}
@@ -308,7 +314,13 @@ func (o *outgoingStreams) stop(why error) {
 // senderFor returns the stream that a chunk request asks for, or nil. It is safe for concurrent use.
 func (o *outgoingStreams) senderFor(from raft.Member, meta raft.SnapshotMeta) *statestream.Sender {
 	found, _ := o.offered.Load(meta.Checksum)
-	if s, ok := found.(*outgoingStream); ok && s.to.ID == from.ID && s.to.Store == from.Store && s.meta.Same(meta) {
+	s, ok := found.(*outgoingStream)
+	if !ok {
+		return nil
+	}
+	// A stream keeps only its latest bytes, so it cannot serve a second reader.
+	isItsMember := s.to.ID == from.ID && s.to.Store == from.Store
+	if isItsMember && s.meta.Same(meta) {
 		return s.sender
 	}
 	return nil
