@@ -23,7 +23,7 @@ import pydantic
 import pytest
 from conftest import SEED
 from one_replica import OneReplica
-from test_table import Running
+from test_table import Running, row_class
 
 import oarlock
 from oarlock import Table
@@ -121,6 +121,12 @@ def run(client: Any, *actions: Callable[[Any], Any]) -> None:
             client.replica.state.action = action
             with contextlib.suppress(LookupError):
                 proxy.run()
+
+
+@pytest.mark.parametrize("default", ["small", None])
+def test_a_row_may_have_a_field_with_the_name_of_the_settings_of_pydantic(default: Any) -> None:
+    job = row_class(("model_config", Optional[str], default))
+    assert Running(Table[int, job]).put(1, job(1, "large")).rows[1].model_config == "large"
 
 
 def hold_and_raise(site: Any) -> None:

@@ -122,7 +122,8 @@ class Type:
     def is_frozen(self) -> bool:
         """Whether the class of a type with fields refuses assignments to them."""
         is_frozen_dataclass = getattr(inspect.getattr_static(self.cls, "__dataclass_params__", None), "frozen", False)
-        is_frozen_model = getattr(self.cls, "model_config", {}).get("frozen")
+        config = inspect.getattr_static(self.cls, "model_config", None)  # Outside pydantic, that can be any field or method.
+        is_frozen_model = isinstance(config, dict) and config.get("frozen")
         return bool(is_frozen_dataclass or is_frozen_model) or issubclass(self.cls, tuple)
 
     @property
