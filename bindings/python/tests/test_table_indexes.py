@@ -118,9 +118,25 @@ def test_a_date_and_a_bool_are_keys_of_their_own_types() -> None:
         pytest.raises(TypeError, rows.get, key)
 
 
-def test_a_table_and_its_views_can_be_reversed() -> None:
-    for rows in (Running(Table[int, int]).put(1, 3).put(2, 4).rows, Table({1: 3, 2: 4})):
-        assert [list(reversed(each)) for each in (rows, rows.keys(), rows.values(), rows.items())] == [[2, 1], [2, 1], [4, 3], [(2, 4), (1, 3)]]
+def reversed_views(rows: Any) -> list[Any]:
+    return [list(reversed(each)) for each in (rows, rows.keys(), rows.values())] + [list(map(list, reversed(rows.items())))]
+
+
+def test_a_query_an_atomic_command_and_a_plain_table_can_reverse_all_views() -> None:
+    expected = [[2, 1], [2, 1], [4, 3], [[2, 4], [1, 3]]]
+    assert reversed_views(Table({1: 3, 2: 4})) == expected
+    assert Running(Table[int, int]).put(1, 3).put(2, 4).read(lambda state: reversed_views(state.rows)) == expected
+    assert Running(Table[int, int], atomic=True).put(1, 3).put(2, 4).write(lambda state: reversed_views(state.rows)) == expected
+
+
+@pytest.mark.parametrize("is_becoming_atomic", [False, True])
+@pytest.mark.parametrize("view, name", [(lambda rows: rows, "Table"), (Table.keys, "KeysView"), (Table.values, "_Values"), (Table.items, "_Items")])
+def test_reversed_ends_any_other_command_as_in_0_8_0(view: Any, name: str, is_becoming_atomic: bool) -> None:
+    running = Running(Table[int, int], Running(Table[int, int]).put(1, 3), atomic=is_becoming_atomic)
+    with pytest.raises(TypeError, match=f"^'{name}' object is not reversible$"):
+        running.write(lambda state: (reversed(view(state.rows)), state.rows.clear()))
+    assert running.write(lambda state: [key for key, _ in state.rows.range(reverse=True)]) == [1]
+    assert "use range(reverse=True)" in "".join(running.replica._inspection()["advice"])
 
 
 def test_a_copy_has_the_indexes() -> None:
