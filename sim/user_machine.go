@@ -344,7 +344,10 @@ func (f *recordingReader) Read(b []byte) (int, error) {
 
 // checkIndexes fails if the function of a model's index has panicked, or depends on more than its row.
 func (g *userMachine) checkIndexes(count uint64) {
-	model, ok := g.machine.(interface{ CheckIndexes() error })
+	model, ok := g.machine.(interface {
+		TableHashes() map[string]uint64 // Any other state machine may have a CheckIndexes of its own.
+		CheckIndexes() error
+	})
 	if !ok {
 		return
 	}

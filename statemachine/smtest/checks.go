@@ -37,7 +37,10 @@ func (s *suite) checkReferenceRun() error {
 
 // checkIndexes fails if the function of a model's index has panicked, or depends on more than its row.
 func (m *subject) checkIndexes() error {
-	model, ok := m.machine.(interface{ CheckIndexes() error })
+	model, ok := m.machine.(interface {
+		tableHasher // Any other state machine may have a CheckIndexes of its own.
+		CheckIndexes() error
+	})
 	if !ok {
 		return nil
 	}
