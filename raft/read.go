@@ -204,7 +204,7 @@ func (n *Node) handleHeartbeatResponse(now time.Duration, m *Message) {
 		p.kindMax = m.KindMax
 	}
 	n.recordRoundResponse(p, m.Round)
-	reportsMatch := m.Match > 0 // Zero means that the member's log does not end in this term.
+	reportsMatch := m.Match > 0 // A member reports zero unless its log ends in this term.
 	endsProbe := reportsMatch && p.state == ProgressProbe && m.Match+1 >= p.next
 	if m.Match > p.match || endsProbe {
 		n.updateMatch(now, p, m) // The response to an append was lost or has not arrived yet.

@@ -60,8 +60,8 @@ func (n *Node) isWitnessLeaderIdle() bool {
 // offerToWitness offers the snapshot that a witness's heartbeat response asks for, once the leader has it. The witness
 // keeps receiving entries meanwhile.
 func (n *Node) offerToWitness(p *progress, m *Message) {
-	hasRequestedSnapshot := m.WitnessNeeds() != 0 && m.WitnessNeeds() <= n.snapshot.Index
-	if !hasRequestedSnapshot || p.state == ProgressSnapshot { // In that state, the witness gets an offer anyway.
+	canMeetRequest := m.WitnessNeeds() != 0 && m.WitnessNeeds() <= n.snapshot.Index
+	if !canMeetRequest || p.state == ProgressSnapshot { // In that state, the witness gets an offer anyway.
 		return
 	}
 	meta := n.requestedSnapshot(p)

@@ -240,7 +240,8 @@ func (w *witness) noteReport(m *raft.Message, report *programReport) {
 	}
 	r := w.r
 	w.supporters[m.From] = report.Witnesses
-	// Support ends the problem if the listed member reports it. So does the leader's, because it lists any other such member.
+	// The problem ends if the listed member now supports witnesses. It also ends if the leader does, because such a leader
+	// itself lists the members with an earlier release.
 	endsProblem := m.From == w.earlier || m.From == r.leader
 	switch {
 	case !report.Witnesses:

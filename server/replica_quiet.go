@@ -74,8 +74,8 @@ func (q *quietMode) beginTurn(now time.Duration, in *inputs) {
 	for _, c := range contacts {
 		q.noteContact(c)
 	}
-	// A server that is left with one group sends no beats, so that group needs its heartbeats and timers again.
 	leaderHasRequests := r.role == raft.RoleLeader && len(in.proposals)+len(in.adminRequests) > 0
+	// A server that is left with one group sends no beats, so that group needs its heartbeats and timers again.
 	if !table.Active() || leaderHasRequests {
 		r.node.Wake(now)
 	}

@@ -72,9 +72,10 @@ func (r *replica) inputsThatMayWait(at time.Duration) (kinds uint32, settled raf
 
 // awaitsOnlyAcknowledgement reports whether this leader can do nothing with a finished save until a follower acknowledges.
 func (r *replica) awaitsOnlyAcknowledgement() bool {
-	hasSavedCommitted := r.commit < r.tail.SavedEnd
+	// The followers can commit entries that the leader has not saved. Their execution or a snapshot may wait for that save.
+	committedEntriesAwaitSave := r.commit >= r.tail.SavedEnd
 	messagesAwaitSave := len(r.saves.heldSends) > 0
-	return hasSavedCommitted && !messagesAwaitSave && r.node.AwaitsAcknowledgement()
+	return !committedEntriesAwaitSave && !messagesAwaitSave && r.node.AwaitsAcknowledgement()
 }
 
 // isOnlyExecuting reports whether this leader can postpone handling its finished apply jobs, because no call depends on them.

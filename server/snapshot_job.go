@@ -189,7 +189,8 @@ func (s *snapshotter) useWritten(meta raft.SnapshotMeta, origin snapshotOrigin) 
 	}
 }
 
-// detachWritten ends a snapshot to which the log must not point. Its callers succeed, and another snapshot stays wanted.
+// detachWritten ends a snapshot to which the log must not point. The calls that wait for it succeed, and another snapshot
+// stays wanted.
 func (s *snapshotter) detachWritten(meta raft.SnapshotMeta, origin snapshotOrigin) {
 	s.logBytes += origin.logBytes
 	if origin.optional {
