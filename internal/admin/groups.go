@@ -8,7 +8,6 @@ import (
 
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/remote"
-	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -46,7 +45,7 @@ func (a *Admin) ApplicationGroups(ctx context.Context) (groups []raft.GroupID, h
 	if err != nil || reserved == len(groups) {
 		return groups, false, err
 	}
-	ctx, cancel := progress.WithTimeout(ctx, stepRetryMax)
+	ctx, cancel := a.group(raft.DefaultGroup).Servers().LimitStep(ctx, stepRetryMax)
 	defer cancel()
 	switch status, err := a.CatalogStage(ctx); {
 	case err != nil:

@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"github.com/oarlock/oarlock/internal/catalog"
-	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -40,7 +39,7 @@ func losesStore(c raft.Change) bool {
 
 // shardsRefusal returns why a change of the default group would harm the shards, or nil. err is set if the check itself failed.
 func (a *Admin) shardsRefusal(ctx context.Context, change raft.MembershipChange, o AllGroupsOptions) (refusal, err error) {
-	ctx, cancel := progress.WithTimeout(ctx, 2*groupsWaitMax+o.RetryTime)
+	ctx, cancel := a.group(catalog.Group).Servers().LimitStep(ctx, 2*groupsWaitMax+o.RetryTime)
 	defer cancel()
 	refusal = o.repeat(ctx, func() error {
 		var state *catalog.State

@@ -14,7 +14,6 @@ import (
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/system/clock"
-	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -27,7 +26,8 @@ var ErrNeedsLevel2 = errors.New("the cluster is not at level 2: run `oarlock upg
 
 // CreateMissingSet creates a set whose shards are unavailable until they are refilled.
 func (a *Admin) CreateMissingSet(ctx context.Context, create catalog.Create, dryRun bool) error {
-	ctx, cancel := progress.WithTimeout(ctx, time.Minute) // Like the other steps of a rollback, fail if the cluster is down.
+	// Like the other steps of a rollback, fail if the cluster is down.
+	ctx, cancel := a.group(catalog.Group).Servers().LimitStep(ctx, time.Minute)
 	defer cancel()
 	create.Missing = true
 	if !dryRun {

@@ -8,7 +8,9 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/system/clock"
+	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/internal/text/units"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -29,12 +31,18 @@ var errNoLongerLeader = errors.New("the server is no longer the leader")
 // AskLeader finds the leader and asks it for the members, which confirms its leadership. If that fails, it returns the
 // other members' answers with the error. If since is not zero, AskLeader waits until every member has answered the
 // leader after that moment, so that a server which has just died is not reported as running.
+//
+// It waits up to waitMax for a leader, and until the deadline of ctx for the members from a slow one. If waitMax is 0, it
+// makes one short attempt, for a caller that reports each failure and tries again.
 func (c Cluster) AskLeader(ctx context.Context, group raft.GroupID, waitMax time.Duration, since time.Time) (at LeaderReport, o *LeaderSearch, err error) {
 	for began, extended := time.Now(), false; ; {
 		if o, err = c.FindLeader(ctx, group, waitMax-time.Since(began)); err != nil {
 			return at, o, err
 		}
-		if at, err = c.queryLeader(ctx, group, o.Leader, since); err == nil {
+		attempt, cancel := c.limitAttempt(ctx, group, o.Leader, waitMax)
+		at, err = c.queryLeader(attempt, group, o.Leader, since)
+		cancel()
+		if err == nil {
 			return at, o, nil
 		}
 		if errors.Is(err, errNoLongerLeader) && !extended { // The old leader's slow answer may have used up the time for its successor.
@@ -47,6 +55,17 @@ func (c Cluster) AskLeader(ctx context.Context, group raft.GroupID, waitMax time
 	}
 }
 
+// limitAttempt limits the time in which a leader must confirm its leadership.
+func (c Cluster) limitAttempt(ctx context.Context, group raft.GroupID, leader *Answer, waitMax time.Duration) (context.Context, context.CancelFunc) {
+	limit := c.ElectionTimeout(*leader) + StatusTimeout + leader.distanceAllowance()
+	if waitMax == 0 {
+		return context.WithTimeout(ctx, limit)
+	}
+	servers := remote.Group{Dialer: c.Dialer, ID: group, Addresses: func() []string { return []string{leader.Address} }}
+	ctx, cancel := servers.LimitStep(ctx, limit)
+	return progress.Mute(ctx), cancel // The limit already allows for new connections, so they must not restart it.
+}
+
 func (c Cluster) queryLeader(ctx context.Context, group raft.GroupID, leader *Answer, since time.Time) (at LeaderReport, err error) {
 	cl, err := client.New(client.Options{Dial: c.Dialer.Dial, Cluster: c.Dialer.Cluster, Servers: []string{leader.Address}, Group: group, Sessionless: true})
 	if err != nil {
@@ -55,8 +74,6 @@ func (c Cluster) queryLeader(ctx context.Context, group raft.GroupID, leader *An
 	defer cl.Close() //nolint:errcheck // The client has no session to close.
 	at.fromList = leader.FromList
 	electionTimeout := c.ElectionTimeout(*leader)
-	ctx, cancel := context.WithTimeout(ctx, electionTimeout+StatusTimeout+leader.distanceAllowance())
-	defer cancel()
 	for began := time.Now(); ; clock.Sleep(ctx, c.Config.Timing.HeartbeatInterval/2) {
 		// Request the members before the status. The status reflects the leader's last turn, and Members forces a new turn,
 		// so the status is newer than the time recorded here.

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"net"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -44,7 +45,9 @@ func TestDistantLeaderConfirmsItsMembers(t *testing.T) {
 		}}}
 		for leader := range c.AskEach(map[raft.ServerID]string{1: memnet.Address(1)}, raft.DefaultGroup, StatusTimeout) {
 			require.NoError(t, leader.Err)
-			_, err := c.queryLeader(t.Context(), raft.DefaultGroup, &leader, time.Time{})
+			attempt, cancel := c.limitAttempt(t.Context(), raft.DefaultGroup, &leader, 0)
+			_, err := c.queryLeader(attempt, raft.DefaultGroup, &leader, time.Time{})
+			cancel()
 			require.NoError(t, err)
 		}
 		time.Sleep(roundTrip) // A last ping may be on its way.
@@ -79,5 +82,44 @@ func TestSuccessorIsAskedIfLeadershipMovesDuringASlowAnswer(t *testing.T) {
 		at, _, err := c.AskLeader(t.Context(), raft.DefaultGroup, waitMax, time.Time{})
 		require.NoError(t, err)
 		require.Equal(t, successor, at.Status.Server)
+	})
+}
+
+// slowMachine takes half a minute for each command.
+type slowMachine struct{ statemachine.StateMachine }
+
+func (m slowMachine) Apply(entry statemachine.Entry) []byte {
+	time.Sleep(30 * time.Second)
+	return m.StateMachine.Apply(entry)
+}
+
+func TestBusyLeaderIsAwaitedUntilTheDeadline(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		servers := servertest.Start(t, servertest.Options{
+			Servers: 1, Machine: func(raft.ServerID) statemachine.StateMachine { return slowMachine{kv.New()} },
+		})
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		require.NoError(t, servers.Client().Barrier(ctx))
+		var writer sync.WaitGroup
+		defer writer.Wait()
+		writer.Go(func() {
+			_, err := servers.Client().Propose(ctx, kv.Put([]byte("key"), nil))
+			assert.NoError(t, err)
+		})
+		time.Sleep(time.Second) // The command is running by then.
+		c := Cluster{Config: config.Default(), Dialer: remote.Dialer{Dial: servers.Network().DialAddress}}
+		c.Config.Members = []config.Member{{ID: 1, Address: memnet.Address(1)}}
+		requireOneAttempt := func(ctx context.Context, waitMax time.Duration) {
+			began := time.Now()
+			_, _, err := c.AskLeader(ctx, raft.DefaultGroup, waitMax, time.Time{})
+			require.ErrorContains(t, err, "did not confirm it")
+			require.Equal(t, c.Config.Timing.ElectionTimeoutMax+StatusTimeout, time.Since(began))
+		}
+		requireOneAttempt(t.Context(), time.Second)
+		requireOneAttempt(ctx, 0)
+		at, _, err := c.AskLeader(ctx, raft.DefaultGroup, time.Second, time.Time{})
+		require.NoError(t, err)
+		require.Len(t, at.Members.Membership.Voters, 1)
 	})
 }

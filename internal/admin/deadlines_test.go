@@ -1,0 +1,186 @@
+package admin_test
+
+import (
+	"context"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/admin"
+	"github.com/oarlock/oarlock/internal/bubble"
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server/servertest"
+	"github.com/oarlock/oarlock/statemachine"
+	"github.com/oarlock/oarlock/statemachine/kv"
+)
+
+// stalledReads is a cluster whose servers report their status, but never finish a read.
+type stalledReads struct{ admin.Cluster }
+
+func (stalledReads) CatalogStage(ctx context.Context) (wire.UpgradeStatus, error) {
+	<-ctx.Done()
+	return wire.UpgradeStatus{}, context.Cause(ctx)
+}
+
+func (stalledReads) Members(ctx context.Context) (raft.MembershipAt, error) {
+	<-ctx.Done()
+	return raft.MembershipAt{}, context.Cause(ctx)
+}
+
+// limitedStep is an operation with a step that needs a leader, and has a limit of its own.
+type limitedStep struct {
+	limit       time.Duration
+	needsShards bool
+	run         func(context.Context, *admin.Admin) error
+}
+
+var limitedSteps = map[string]limitedStep{
+	"check of each group": {10 * time.Second, false, func(ctx context.Context, a *admin.Admin) error {
+		_, err := a.MoveLeaders(ctx, admin.Transfer{To: 1}, admin.AllGroupsOptions{})
+		return err
+	}},
+	"list of the application's groups": {15 * time.Second, true, func(ctx context.Context, a *admin.Admin) error {
+		_, _, err := a.ApplicationGroups(ctx)
+		return err
+	}},
+	"check of the shards": {20 * time.Second, true, func(ctx context.Context, a *admin.Admin) error { return a.CheckShards(ctx) }},
+	"set with missing shards": {time.Minute, true, func(ctx context.Context, a *admin.Admin) error {
+		return a.CreateMissingSet(ctx, catalog.Create{}, true)
+	}},
+}
+
+// callersTimeout exceeds all limits.
+const callersTimeout = 90 * time.Second
+
+// timeOut runs a step whose reads stall, and returns its duration and its error. A timeout of 0 means no deadline.
+func (s limitedStep) timeOut(t *testing.T, c *client.Client, timeout time.Duration) (time.Duration, string) {
+	ctx, began := t.Context(), time.Now()
+	if timeout > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, timeout)
+		defer cancel()
+	}
+	err := s.run(ctx, &admin.Admin{Cluster: stalledReads{admin.Of(c).Cluster}})
+	require.ErrorIs(t, err, context.DeadlineExceeded)
+	return time.Since(began), err.Error()
+}
+
+// requireUnextended requires that a deadline changes neither the duration of a step nor its error.
+func (s limitedStep) requireUnextended(t *testing.T, c *client.Client) {
+	_, usual := s.timeOut(t, c, 0)
+	took, message := s.timeOut(t, c, callersTimeout)
+	require.Equal(t, s.limit, took)
+	require.Equal(t, usual, message)
+}
+
+func startServers(t *testing.T, withShards bool) *servertest.Cluster {
+	kind := statemachine.Kind{New: func(statemachine.GroupInfo) (statemachine.StateMachine, error) { return kv.New(), nil }}
+	servers := servertest.Start(t, servertest.Options{
+		Machine: func(raft.ServerID) statemachine.StateMachine { return kv.New() },
+		Kinds:   func(raft.ServerID) map[string]statemachine.Kind { return map[string]statemachine.Kind{"kv": kind} },
+	})
+	require.NoError(t, servers.Client().Barrier(t.Context()))
+	if withShards {
+		_, err := servers.Client().CreateShards(t.Context(), "main", client.ShardOptions{Kind: "kv", Count: 1})
+		require.NoError(t, err)
+	}
+	return servers
+}
+
+func crashFollowers(t *testing.T, servers *servertest.Cluster) {
+	leader, err := servers.Leader(t.Context())
+	assert.NoError(t, err)
+	for _, id := range servers.IDs() {
+		if id != leader {
+			assert.NoError(t, servers.Crash(id))
+		}
+	}
+}
+
+// forEachStep runs a test for each step, on a cluster of its own.
+func forEachStep(t *testing.T, test func(*testing.T, limitedStep, *servertest.Cluster)) {
+	for name, step := range limitedSteps {
+		t.Run(name, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) { test(t, step, startServers(t, step.needsShards)) })
+		})
+	}
+}
+
+func TestStepWaitsUntilTheDeadlineWhileALeaderAnswers(t *testing.T) {
+	forEachStep(t, func(t *testing.T, step limitedStep, servers *servertest.Cluster) {
+		timeout := step.limit + 15*time.Second
+		took, _ := step.timeOut(t, servers.Client(), timeout)
+		require.Equal(t, timeout, took)
+	})
+}
+
+func TestStepWithoutADeadlineKeepsItsLimit(t *testing.T) {
+	forEachStep(t, func(t *testing.T, step limitedStep, servers *servertest.Cluster) {
+		took, _ := step.timeOut(t, servers.Client(), 0)
+		require.Equal(t, step.limit, took)
+	})
+}
+
+func TestDeadlineDoesNotExtendAStepWithoutALeader(t *testing.T) {
+	forEachStep(t, func(t *testing.T, step limitedStep, servers *servertest.Cluster) {
+		crashFollowers(t, servers) // The leader still reports itself as such when the step begins.
+		step.requireUnextended(t, servers.Client())
+	})
+}
+
+func TestDeadlineDoesNotExtendAStepForAMissingGroup(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		c := startServers(t, false).Client() // The default group has a leader.
+		limitedSteps["check of each group"].requireUnextended(t, c.Group(7))
+		limitedSteps["check of the shards"].requireUnextended(t, c)
+		limitedSteps["set with missing shards"].requireUnextended(t, c)
+	})
+}
+
+func TestExtendedStepEndsWithinItsLimitAfterTheLeaderIsLost(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		const loss = 32 * time.Second
+		servers, step := startServers(t, false), limitedSteps["check of each group"]
+		time.AfterFunc(loss, func() { crashFollowers(t, servers) })
+		took, _ := step.timeOut(t, servers.Client(), callersTimeout)
+		require.Greater(t, took, loss)
+		require.LessOrEqual(t, took, loss+step.limit)
+	})
+}
+
+// slowMachine takes half a minute for each command.
+type slowMachine struct{ statemachine.StateMachine }
+
+func (m slowMachine) Apply(entry statemachine.Entry) []byte {
+	time.Sleep(30 * time.Second)
+	return m.StateMachine.Apply(entry)
+}
+
+func TestCheckOfAGroupOutlastsASlowCommandOnlyWithADeadline(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		servers := servertest.Start(t, servertest.Options{
+			Servers: 1, Machine: func(raft.ServerID) statemachine.StateMachine { return slowMachine{kv.New()} },
+		})
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		c := servers.Client()
+		require.NoError(t, c.Barrier(ctx))
+		var writer sync.WaitGroup
+		defer writer.Wait()
+		writer.Go(func() {
+			_, err := c.Propose(ctx, kv.Put([]byte("key"), nil))
+			assert.NoError(t, err)
+		})
+		time.Sleep(time.Second) // The command is running by then.
+		_, err := c.TransferAllGroups(t.Context(), 0, 1, false, client.AllGroupsOptions{})
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		_, err = c.TransferAllGroups(ctx, 0, 1, false, client.AllGroupsOptions{})
+		require.NoError(t, err)
+	})
+}
