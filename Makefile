@@ -16,8 +16,9 @@
 ## make test     run the short tests of Go, C and Python, with real processes (at most 8 minutes)
 ## make test-all run all tests; parts: test-race test-slow test-builds test-c test-python test-parity
 ##               not included: test-s3 test-wheel test-arm64 test-kubernetes test-systemd test-wine
-## make long     run a randomized test with new seeds for LONG (5m); SEED=n repeats one; RUN=world bugs
-##               sim shards torture random edits tables python python-bugs bindings soak fuzz race
+## make long     test the whole product with RUNS (50) seeds from FROM (random), or for LONG; SEED=n repeats one
+##               other tests, for LONG (5m): RUN=bugs sim shards torture random edits tables python
+##               python-bugs bindings soak fuzz race
 ## make sim      simulate RUNS (1000) clusters, starting at seed FROM (random)
 ## make torture  test each log with disk faults: RUNS (2000) histories, starting at FROM
 ## make mutants  check that the simulator finds each known bug; ONLY=pattern selects bugs
@@ -115,7 +116,7 @@ check: tools
 	@GO="$(GO)" sh scripts/check.sh
 
 long: tools
-	@GO="$(GO)" sh scripts/long.sh
+	@exec env GO="$(GO)" sh scripts/long.sh
 
 sim torture: FROM := $(or $(FROM),$(shell echo $$(($$(od -An -N4 -tu4 /dev/urandom) * 100000 + 1))))
 FRESH = $(if $(filter 0% -%,$(RUNS)),$(error RUNS must be a positive number))-count=1 -timeout 0 -v

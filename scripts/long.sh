@@ -1,8 +1,10 @@
 #!/bin/sh
-# Runs one randomized test until LONG is over, in rounds that each begin at a new seed. It finishes the last round, and
-# stops at the first failure. With SEED, it runs once. docs/dev/testing.md describes the runs.
+# Runs one randomized test with new seeds. With SEED, it runs once. docs/dev/testing.md describes the runs.
 #
-#   make long [RUN=world] [LONG=5m] [SEED=n]
+#   make long [RUNS=50] [FROM=n] [LONG=time]
+#       tests the whole product with RUNS seeds, continues after a failure, and ends with a summary
+#   make long RUN=name [LONG=5m]
+#       runs another test in rounds until LONG is over, finishes the last round, and stops at the first failure
 . scripts/toolchain.sh
 RUN=${RUN:-world}
 
@@ -63,11 +65,22 @@ round() {
 	esac
 }
 
+# positive NAME VALUE checks a variable that is empty or a number.
+positive() {
+	case $2 in
+	0* | *[!0-9]*) wrong "$1 must be a positive number: \"$2\"" ;;
+	esac
+}
+
 [ -z "$SEED" ] || [ -z "$LONG" ] || wrong "SEED repeats one run: leave out LONG or SEED"
-case $SEED in
-0* | *[!0-9]*) wrong "SEED must be a positive number: \"$SEED\"" ;;
-esac
-[ -n "$SEED" ] || LONG=${LONG:-5m}
+[ -z "$SEED" ] || [ -z "$RUNS$FROM" ] || wrong "SEED repeats one run: leave out RUNS and FROM, or SEED"
+[ "$RUN" = world ] || [ -z "$RUNS$FROM" ] || wrong "RUN=$RUN runs until LONG is over: leave out RUNS and FROM"
+positive SEED "$SEED"
+positive RUNS "$RUNS"
+positive FROM "$FROM"
+if [ -z "$SEED$LONG" ]; then
+	if [ "$RUN" = world ]; then RUNS=${RUNS:-50}; else LONG=5m; fi
+fi
 seconds=0
 if [ -n "$LONG" ]; then
 	printf '%s\n' "$LONG" | grep -q -x -E '([1-9][0-9]{0,5}[hms])+' || wrong "LONG must be a time such as 90s, 5m or 1h30m: \"$LONG\""
@@ -79,7 +92,7 @@ case $RUN in
 bugs | fuzz | race) [ -z "$SEED" ] || wrong "RUN=$RUN has no seed: leave out SEED" ;;
 esac
 case $RUN in # These divide the time themselves.
-world) exec sh scripts/world.sh ;;
+world) exec env OARLOCK_RUNS="$RUNS" SEED="${SEED:-$FROM}" sh scripts/world.sh ;;
 bugs) exec sh scripts/world.sh bugs ;;
 fuzz) exec sh scripts/fuzz.sh "$seconds" ;;
 esac

@@ -229,7 +229,7 @@ func (w *world) refuseLargeObjects() {
 	for name.Len() < 4*objectBytesMax {
 		fmt.Fprintf(&name, "%x", w.random.Uint64())
 	}
-	w.require(w.asClient(w.calmMax(), func(ctx context.Context) error {
+	w.require(w.asClient(w.taskMax(), func(ctx context.Context) error {
 		return w.service.lease(ctx, pick(w, w.service.writer.groups...), name.String(), 3*time.Minute)
 	}), ruleProgress, "a large write")
 	w.requireServed(w.service.writer, "the service")

@@ -16,7 +16,7 @@ import (
 
 // launch starts the oarlock command on m.
 func (w *world) launch(m *virtual.Machine, name string, args ...string) *virtual.Process {
-	return m.Start(name, func() int { return w.command(args) })
+	return m.Start(name, func() int { return w.command.Run(args) })
 }
 
 func (w *world) begin(args ...string) *virtual.Process {
@@ -55,6 +55,25 @@ func (w *world) try(args ...string) (output string, err error) {
 	return p.Output(), err
 }
 
+// tryPatiently runs a command once, and gives it at least taskMax. No default suits every environment, so a command that
+// outlasts its default --timeout only counts as late.
+func (w *world) tryPatiently(args ...string) (output string, err error) {
+	task := taskOf(args)
+	usual, hasTimeout := w.command.Timeouts[task]
+	limitsOneServer := task == "oarlock status" || task == "oarlock join" // They would wait that long for a stopped server.
+	if !hasTimeout || limitsOneServer || usual >= w.taskMax() || slices.Contains(args, "--timeout") {
+		return w.try(args...)
+	}
+	w.result.Extended++
+	began := w.Elapsed()
+	output, err = w.try(append(slices.Clip(args), "--timeout", w.taskMax().String())...)
+	if took := w.Elapsed() - began; took > usual {
+		w.logf("    late: it took %v, and its default is %v", took.Round(time.Millisecond), usual)
+		w.result.Late = append(w.result.Late, task)
+	}
+	return output, err
+}
+
 // taskOf names a command without its arguments, such as "member add".
 func taskOf(args []string) string {
 	return "oarlock " + strings.Join(args[:slices.IndexFunc(args, func(a string) bool { return strings.ContainsAny(a, "/-") })], " ")
@@ -66,11 +85,11 @@ var doneRefusals = map[string]string{
 	"oarlock member remove": "is not a member",
 }
 
-// repeat retries a command for up to calmMax, until it succeeds or reports that its work was already done.
+// repeat retries a command for up to taskMax, until it succeeds or reports that its work was already done.
 func (w *world) repeat(args ...string) (output string, err error) {
 	err = w.eventually(func() (err error) {
 		w.requireRunning(w.cluster.servers...)
-		output, err = w.try(args...)
+		output, err = w.tryPatiently(args...)
 		if refusal, ok := doneRefusals[taskOf(args)]; ok && strings.Contains(output, refusal) {
 			return nil
 		}
@@ -86,8 +105,8 @@ func (w *world) repeat(args ...string) (output string, err error) {
 // faults, the first attempt must succeed.
 func (w *world) must(args ...string) (output string) {
 	if w.faultless {
-		output, err := w.try(args...)
-		w.require(err, ruleCalm, taskOf(args))
+		output, err := w.tryPatiently(args...)
+		w.require(err, ruleProgress, taskOf(args))
 		return output
 	}
 	output, err := w.repeat(args...)
@@ -103,9 +122,9 @@ func (w *world) attempt(args ...string) error {
 		w.must(args...)
 		return nil
 	}
-	calm := make(chan struct{})
+	faultEnded := make(chan struct{})
 	go func() {
-		defer close(calm)
+		defer close(faultEnded)
 		if !w.oneIn(3) {
 			time.Sleep(w.upTo(time.Second))
 			w.injectFault()
@@ -122,7 +141,7 @@ func (w *world) attempt(args ...string) error {
 	if err != nil {
 		w.logf("    %.300s", strings.ReplaceAll(w.shorten(err.Error()), "\n", " | "))
 	}
-	<-calm
+	<-faultEnded
 	return err
 }
 

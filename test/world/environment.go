@@ -128,8 +128,8 @@ func (e environment) slack() time.Duration {
 // callMax is how long a client waits for one call.
 func (e environment) callMax() time.Duration { return 20*time.Second + e.slack() }
 
-// calmMax is the timeout for any operation once the faults have ended.
-func (e environment) calmMax() time.Duration { return 3*time.Minute + 4*e.slack() }
+// taskMax is the timeout for any operation once the faults have ended.
+func (e environment) taskMax() time.Duration { return 3*time.Minute + 4*e.slack() }
 
 // allow waits for something that takes at most d on fast machines.
 func (e environment) allow(d time.Duration) { time.Sleep(d + e.slack()) }

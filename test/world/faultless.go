@@ -55,11 +55,11 @@ func (v *service) keepCallingSlowly(ctx context.Context) {
 			continue
 		}
 		v.slowCallsLeft--
-		call, cancel := context.WithTimeout(ctx, w.calmMax())
+		call, cancel := context.WithTimeout(ctx, w.taskMax())
 		err := w.request(call, w.slowCalls, rand.N(len(w.ledgers)), w.callTime)
 		cancel()
 		if ctx.Err() == nil {
-			w.require(err, ruleCalm, "a slow call is not answered")
+			w.require(err, ruleProgress, "a slow call is not answered")
 		}
 	}
 }
@@ -73,7 +73,7 @@ func (w *world) callSlowly() {
 	case queryCalls, commandCalls:
 		w.require(w.asClient(w.callMax(), func(ctx context.Context) error {
 			return w.request(ctx, w.slowCalls, w.random.IntN(len(w.ledgers)), w.callTime)
-		}), ruleCalm, "a slow call is not answered")
+		}), ruleProgress, "a slow call is not answered")
 	case hashCalls:
 		w.must("verify", w.cluster.file)
 	default:
@@ -98,7 +98,7 @@ func (w *world) overload() {
 		callers.Go(func() {
 			for range callsPerClient {
 				err := w.asClient(limit, func(ctx context.Context) error { return w.request(ctx, kind, group, busyCallTime) })
-				w.require(err, ruleCalm, "a call fails under overload")
+				w.require(err, ruleProgress, "a call fails under overload")
 			}
 		})
 	}
@@ -165,7 +165,7 @@ func (w *world) checkElections() {
 			allowed *= 2
 		}
 		if terms[group] > before[group]+allowed {
-			w.fail(ruleCalm, "an election has no cause", fmt.Sprintf("group %d: term %d, then %d, after %v", group, before[group], terms[group], causes))
+			w.fail(ruleProgress, "an election has no cause", fmt.Sprintf("group %d: term %d, then %d, after %v", group, before[group], terms[group], causes))
 		}
 	}
 	w.cluster.terms = terms

@@ -427,5 +427,5 @@ func (w *world) program(name string, main func(context.Context, *connection) err
 	w.logf("  a program calls %s", name)
 	k := w.mustConnect(w.cluster, operatorName)
 	defer k.close()
-	return w.asClient(w.calmMax(), func(ctx context.Context) error { return main(ctx, k) })
+	return w.asClient(w.taskMax(), func(ctx context.Context) error { return main(ctx, k) })
 }

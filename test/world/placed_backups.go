@@ -115,7 +115,7 @@ func (w *world) checkRestoreReports() {
 			w.fail(ruleTruth, "a restore is not reported", s)
 		}
 		if log := s.process.Output(); w.faultless && c.isRestored() && (strings.Contains(log, "oarlock recover") || strings.Contains(log, "member add")) {
-			w.fail(ruleCalm, "an ordinary restore logs advice for lost servers", errors.New(log))
+			w.fail(ruleTruth, "an ordinary restore logs advice for lost servers", errors.New(log))
 		}
 	}
 }

@@ -195,7 +195,7 @@ func (w *world) catchUp() {
 	w.requireServed(w.service.writer, "the service")
 	slotBytes := w.loadBytes() / (ballastSlots - 1)
 	for slot := 1; slot < ballastSlots; slot++ {
-		_, err := w.store(0, slot, slotBytes, w.calmMax())
+		_, err := w.store(0, slot, slotBytes, w.taskMax())
 		w.require(err, ruleProgress, "a write fails without a fault")
 	}
 	checkLeader := func() {}
@@ -249,7 +249,7 @@ func (w *world) writeSteadily() *steadyLoad {
 // awaitUpToDate waits until a follower executes the writes of load almost as soon as they are acknowledged.
 func (w *world) awaitUpToDate(follower *server, load *steadyLoad) {
 	// Half of the link is free for the backlog. The follower's start and its snapshot add to that.
-	deadline := w.Elapsed() + w.calmMax() + 2*w.transferTime(w.loadBytes())
+	deadline := w.Elapsed() + w.taskMax() + 2*w.transferTime(w.loadBytes())
 	for {
 		due := load.index
 		time.Sleep(time.Second + w.link.Queue + 2*w.exchangeTime())

@@ -95,7 +95,7 @@ func (w *world) checkHold() {
 func (w *world) readExtras(c *cluster) (e extras) {
 	k := w.mustConnect(c, serviceName)
 	defer k.close()
-	w.require(w.asClient(w.calmMax(), func(ctx context.Context) (err error) {
+	w.require(w.asClient(w.taskMax(), func(ctx context.Context) (err error) {
 		e, err = firstRelease(&defects{}).extras.Ask(ctx, k.root, struct{}{})
 		return err
 	}), ruleProgress, "a new client cannot read")
@@ -110,7 +110,7 @@ func (w *world) resolveDivergence() {
 	file, odd := w.cluster.file, pick(w, fullServers(w.voters())...)
 	w.service.suspend()
 	odd.flawedWord = wordNumber(w.words + 1)
-	w.require(w.service.writer.writeOnce(0, w.calmMax()), ruleProgress, "the service cannot write")
+	w.require(w.service.writer.writeOnce(0, w.taskMax()), ruleProgress, "the service cannot write")
 	w.service.resume()
 	if output, err := w.try("verify", file); err == nil {
 		w.fail(ruleTruth, "verify misses a difference", output)

@@ -3,197 +3,150 @@
 package world
 
 import (
-	"bytes"
-	"cmp"
 	"context"
-	"crypto/rand"
-	"encoding/binary"
-	"encoding/json"
-	"flag"
 	"fmt"
-	"os"
-	"os/exec"
-	"runtime"
+	"io"
+	"maps"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
-	"testing"
 	"time"
-
-	"github.com/stretchr/testify/require"
-
-	"github.com/oarlock/oarlock/test/world/internal/virtual"
 )
 
-// scripts/world.sh sets the first six flags.
-var (
-	longFlag    = flag.Duration("world.long", 0, "try new seeds for this long")
-	seedFlag    = flag.Uint64("world.seed", 0, "run this seed and print its steps; with -world.long, the first seed")
-	stepsFlag   = flag.String("world.steps", "", "keep only the steps with these numbers, separated by commas; 0 keeps none")
-	onlyFlag    = flag.String("world.only", "", "use only the moves with these names, separated by commas")
-	verboseFlag = flag.Bool("world.verbose", false, "print the output of all processes too")
-	bugFlag     = flag.Bool("world.bug", false, "a known bug is built in: neither repeat nor shorten runs")
-	dirFlag     = flag.String("world.dir", "", "be the process of one run, with its files in this directory")
-)
-
-// The short run has shortSeeds seeds. Runs with and without faults alternate in blocks of faultyShortSeeds.
-const shortSeeds, faultyShortSeeds = 17, 12
-
-// Test is the entry point of the test. It starts the test binary as a subprocess for each run.
-func Test(t *testing.T, command Command) {
-	p, err := newPlan(*seedFlag, list(*onlyFlag))
-	switch {
-	case !virtual.Available():
-		t.Skip("it needs its own build: sh scripts/world.sh")
-	case err != nil:
-		t.Fatal(err)
-	case *stepsFlag != "" && (*seedFlag == 0 || *longFlag > 0):
-		t.Fatal("STEPS selects steps of one run: set SEED too")
-	case *dirFlag != "":
-		virtual.Run(t, *seedFlag, *dirFlag, func(s *virtual.System) {
-			if *verboseFlag {
-				s.Log = os.Stdout
-			}
-			run(s, command, p, *seedFlag, func(n int) bool { return *stepsFlag == "" || slices.Contains(list(*stepsFlag), strconv.Itoa(n)) })
-		})
-	case *longFlag > 0:
-		first, end := cmp.Or(*seedFlag, 1+trulyRandom()%1e12), time.Now().Add(*longFlag)
-		fmt.Printf("trying seeds from %d for %v\n", first, *longFlag)
-		search(t, first, 50, func(uint64) bool { return time.Now().Before(end) })
-	case *seedFlag != 0:
-		r, output := runProcess(t, *seedFlag, *stepsFlag)
-		fmt.Print(output)
-		if f := r.Failure; f != nil {
-			t.Error(f)
-		}
-	default:
-		search(t, 1, 4, func(seed uint64) bool { return seed <= shortSeeds })
-	}
+// search runs consecutive seeds, and sums up their results.
+type search struct {
+	first          uint64
+	count          uint64        // the number of seeds; 0 means no limit
+	length         time.Duration // no seed starts after this time; 0 means no limit
+	only           string        // the value of ONLY, for the commands that the summary prints
+	stopsAtFailure bool
+	workers        int
+	run            func(ctx context.Context, seed uint64) result
+	out            io.Writer
 }
 
-// trulyRandom returns a number from crypto/rand. In this build, math/rand gives the same numbers at every start.
-func trulyRandom() uint64 {
-	var b [8]byte
-	_, _ = rand.Read(b[:]) // It never fails.
-	return binary.BigEndian.Uint64(b[:])
-}
+// progressEvery is the number of seeds between two lines about the progress of a search.
+const progressEvery = 25
 
-func list(commas string) []string {
-	return strings.FieldsFunc(commas, func(r rune) bool { return r == ',' })
-}
-
-// runMax is the real time after which a run counts as blocked. Most take a few seconds, but a busy machine can starve
-// them. Package virtual ends a busy loop sooner.
-const runMax = time.Hour
-
-// runProcess runs one seed in a subprocess, and returns its result and output.
-func runProcess(t *testing.T, seed uint64, steps string) (r result, output string) {
-	parent := "/dev/shm" // Memory is faster. Errors include paths, so the path length must not vary.
-	if info, err := os.Stat(parent); err != nil || !info.IsDir() {
-		parent = "/tmp"
-	}
-	dir := fmt.Sprintf("%s/oarlock-world-%016x", parent, trulyRandom())
-	require.NoError(t, os.Mkdir(dir, 0o700))
-	defer func() { require.NoError(t, os.RemoveAll(dir)) }()
-	ctx, cancel := context.WithTimeout(t.Context(), runMax)
-	defer cancel()
-	c := exec.CommandContext(ctx, os.Args[0], "-test.run=^"+t.Name()+"$", "-world.dir="+dir, fmt.Sprint("-world.seed=", seed),
-		"-world.steps="+steps, "-world.only="+*onlyFlag, fmt.Sprint("-world.verbose=", *verboseFlag))
-	c.Env = append(slices.Clone(virtual.Environment), "OARLOCK_LOG="+os.Getenv("OARLOCK_LOG"))
-	printed, err := c.CombinedOutput()
-	_, line, _ := bytes.Cut(printed, []byte("\n"+resultPrefix))
-	if err == nil {
-		err = json.Unmarshal(line, &r)
-	}
-	if err != nil {
-		r.Failure = &failure{Rule: ruleCrash, What: "the run has no result", Detail: err.Error()}
-	}
-	return r, string(printed)
-}
-
-// search runs consecutive seeds on all processors, until more returns false or a seed fails. To check determinism, it
-// runs one seed in every repeatEvery twice, starting with the first.
-func search(t *testing.T, first, repeatEvery uint64, more func(seed uint64) bool) {
+// do runs the seeds and prints the summary, also if ctx ends first. It reports whether the search was neither interrupted
+// nor has found a failure.
+func (s search) do(ctx context.Context) (passed bool) {
+	fmt.Fprintf(s.out, "trying seeds from %d, %d at a time\n", s.first, s.workers)
 	var mu sync.Mutex
-	var total result
 	var workers sync.WaitGroup
-	seed := first
-	for range runtime.GOMAXPROCS(0) {
+	results := map[uint64]result{}
+	began, next, failed := time.Now(), s.first, 0
+	take := func() (seed uint64, ok bool) {
+		mu.Lock()
+		defer mu.Unlock()
+		hasSeeds := s.count == 0 || next < s.first+s.count
+		hasTime := s.length == 0 || time.Since(began) < s.length
+		isStopped := ctx.Err() != nil || s.stopsAtFailure && failed > 0
+		next++
+		return next - 1, hasSeeds && hasTime && !isStopped
+	}
+	record := func(seed uint64, r result) {
+		mu.Lock()
+		defer mu.Unlock()
+		results[seed] = r
+		if r.Failure != nil {
+			failed++
+			fmt.Fprintf(s.out, "seed %d FAILED: %.600s\n", seed, strings.ReplaceAll(r.Failure.String(), "\n", " | "))
+		}
+		if len(results)%progressEvery == 0 {
+			fmt.Fprintf(s.out, "so far: %d seeds, %d failed\n", len(results), failed)
+		}
+	}
+	for range s.workers {
 		workers.Go(func() {
-			for mu.Lock(); more(seed) && !t.Failed(); mu.Lock() {
-				mine := seed
-				seed++
-				mu.Unlock()
-				r, output := runProcess(t, mine, "")
-				if (mine-first)%repeatEvery == 0 && !*bugFlag {
-					requireRepeat(t, mine, output)
-				}
-				mu.Lock()
-				total.add(r)
-				f := r.Failure
-				isNew := f != nil && !t.Failed()
-				if f != nil {
-					t.Fail()
-					fmt.Printf("seed %d FAILED: %.300s\n", mine, strings.ReplaceAll(f.String(), "\n", " | "))
-				}
-				mu.Unlock()
-				if isNew && !*bugFlag {
-					shrink(t, mine, *f, output)
+			for seed, ok := take(); ok; seed, ok = take() {
+				if r := s.run(ctx, seed); ctx.Err() == nil { // An interrupted run has no result.
+					record(seed, r)
 				}
 			}
-			mu.Unlock()
 		})
 	}
 	workers.Wait()
-	fmt.Printf("%d seeds: %d steps, %d commands, %d restores, %d acknowledged writes\n",
-		seed-first, total.Steps, total.Commands, total.Restores, total.Writes)
+	s.printTotals(results, failed, time.Since(began))
+	s.printLate(results)
+	s.printFailures(results)
+	s.printRest(results, ctx.Err() != nil, time.Since(began))
+	return failed == 0 && ctx.Err() == nil
 }
 
-func (r *result) add(other result) {
-	r.Steps, r.Commands = r.Steps+other.Steps, r.Commands+other.Commands
-	r.Restores, r.Writes = r.Restores+other.Restores, r.Writes+other.Writes
+func (s search) printTotals(results map[uint64]result, failed int, took time.Duration) {
+	var total result
+	for _, r := range results {
+		total.Steps += r.Steps
+		total.Commands += r.Commands
+		total.Restores += r.Restores
+		total.Writes += r.Writes
+	}
+	fmt.Fprintf(s.out, "\n%d seeds from %d in %v, %d failed: %d steps, %d commands, %d restores, %d acknowledged writes\n",
+		len(results), s.first, took.Round(time.Second), failed, total.Steps, total.Commands, total.Restores, total.Writes)
 }
 
-// requireRepeat runs a seed again, and requires the same output as in first. That output includes a digest of all writes.
-func requireRepeat(t *testing.T, seed uint64, first string) {
-	_, second := runProcess(t, seed, "")
-	a, b := strings.Split(first, "\n"), strings.Split(second, "\n")
-	for i := range min(len(a), len(b)) {
-		if a[i] != b[i] {
-			t.Errorf("seed %d does not repeat; docs/dev/world.md names the usual causes:\n%s\n%s", seed, a[i], b[i])
-			return
+// printLate counts the late commands, and names the first seed of each task.
+func (s search) printLate(results map[uint64]result) {
+	late, extended := 0, 0
+	seedsOf := map[string][]uint64{}
+	for seed, r := range results {
+		late += len(r.Late)
+		extended += r.Extended
+		for _, task := range r.Late {
+			seedsOf[task] = append(seedsOf[task], seed)
 		}
+	}
+	fmt.Fprintf(s.out, "late: %d of the %d commands with a longer --timeout (%.1f%%)\n", late, extended, 100*float64(late)/float64(max(extended, 1)))
+	for _, task := range slices.Sorted(maps.Keys(seedsOf)) {
+		fmt.Fprintf(s.out, "  %s: %d, first in seed %d\n", task, len(seedsOf[task]), slices.Min(seedsOf[task]))
 	}
 }
 
-// shrink removes steps from a failed run for as long as it still fails in the same way, and prints the shortest run.
-func shrink(t *testing.T, seed uint64, f failure, output string) {
-	var steps []string
-	for n := 1; n <= stepsPerRun && strings.Contains(output, fmt.Sprintf(" step %d: ", n)); n++ {
-		steps = append(steps, strconv.Itoa(n))
-	}
-	join := func(steps []string) string { return cmp.Or(strings.Join(steps, ","), "0") }
-	fails := func(fewer []string) bool {
-		r, printed := runProcess(t, seed, join(fewer))
-		g := r.Failure
-		if g == nil || g.What != f.What {
-			return false
-		}
-		steps, output = fewer, printed
-		return true
-	}
-	for before := len(steps) + 1; len(steps) < before; {
-		if before = len(steps); before > 2 && fails(steps[before-1:]) {
-			break
-		}
-		for _, step := range steps {
-			fails(without(steps, step))
+// printFailures lists the failures by rule, each with the command that repeats it.
+func (s search) printFailures(results map[uint64]result) {
+	linesOf := map[string][]string{}
+	for _, seed := range slices.Sorted(maps.Keys(results)) {
+		if f := results[seed].Failure; f != nil {
+			line := fmt.Sprintf("  %s  # %s: %s\n", makeLong(s.only, fmt.Sprint("SEED=", seed)), f.Move, f.What)
+			linesOf[f.Rule] = append(linesOf[f.Rule], line)
 		}
 	}
-	only := ""
-	if *onlyFlag != "" {
-		only = " ONLY=" + *onlyFlag
+	for _, rule := range slices.Sorted(maps.Keys(linesOf)) {
+		fmt.Fprintf(s.out, "rule %s: %d failed\n%s", rule, len(linesOf[rule]), strings.Join(linesOf[rule], ""))
 	}
-	fmt.Printf("%s\nTo repeat this run: make long SEED=%d STEPS=%s%s\n\n", output, seed, join(steps), only)
+	if len(linesOf) > 0 {
+		fmt.Fprintln(s.out, "To shorten a failed run, add STEPS=fewest.")
+	}
+}
+
+// printRest says how to continue a search that has ended early. That begins at the first seed without a result, and so may
+// repeat a few later ones.
+func (s search) printRest(results map[uint64]result, interrupted bool, took time.Duration) {
+	var done uint64
+	for _, seed := range slices.Sorted(maps.Keys(results)) {
+		if seed == s.first+done {
+			done++
+		}
+	}
+	from := fmt.Sprint("FROM=", s.first+done)
+	if interrupted {
+		fmt.Fprintln(s.out, "The run was interrupted.")
+	}
+	switch {
+	case done < s.count:
+		fmt.Fprintf(s.out, "To continue: %s\n", makeLong(s.only, from, fmt.Sprint("RUNS=", s.count-done)))
+	case interrupted && s.count == 0:
+		left := max(s.length-took, time.Second)
+		fmt.Fprintf(s.out, "To continue: %s\n", makeLong(s.only, from, fmt.Sprintf("LONG=%.0fs", left.Seconds())))
+	}
+}
+
+// makeLong returns the command line of a run with the given variables.
+func makeLong(only string, variables ...string) string {
+	line := "make long " + strings.Join(variables, " ")
+	if only != "" {
+		line += " ONLY=" + only
+	}
+	return line
 }

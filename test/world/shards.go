@@ -356,7 +356,7 @@ func (w *world) addUnfitServers() {
 	w.kill(down)
 	w.require(w.serves(w.service.writer), ruleProgress, "shards have moved to replicas that cannot work")
 	// Shorten the drain's timeout: the default of one hour would cost minutes of processor time.
-	if _, err := w.repeat(append(w.member("drain", down), "--timeout", w.calmMax().String())...); refusing && err != nil {
+	if _, err := w.repeat(append(w.member("drain", down), "--timeout", w.taskMax().String())...); refusing && err != nil {
 		w.fail(ruleProgress, "a drain waits for a server that takes no shards", err)
 	}
 	w.start(down)

@@ -81,7 +81,7 @@ func (w *world) slowDownLeader() {
 		sick.machine.NetworkDelay += delay / 50
 		time.Sleep(200 * time.Millisecond)
 	}
-	deadline := w.Elapsed() + w.calmMax()
+	deadline := w.Elapsed() + w.taskMax()
 	for fastSince := w.Elapsed(); w.Elapsed()-fastSince < time.Minute; time.Sleep(2 * time.Second) {
 		for group := range w.ledgers {
 			began := w.Elapsed()

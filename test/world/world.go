@@ -21,8 +21,13 @@ import (
 	"github.com/oarlock/oarlock/test/world/internal/virtual"
 )
 
-// Command runs the oarlock command, and returns its exit status.
-type Command func(args []string) int
+// Command is the oarlock command.
+type Command struct {
+	// Run runs a command line, and returns its exit status.
+	Run func(args []string) int
+	// Timeouts has the default of --timeout for each subcommand that has one, by its name, such as "oarlock member add".
+	Timeouts map[string]time.Duration
+}
 
 // Output is the writer that the command must print to. It collects the text separately for each virtual process.
 type Output = virtual.Output
@@ -71,10 +76,9 @@ func within(periods []period, at moment) bool {
 // The rules that a failure can break.
 const (
 	ruleLedger   = "ledger"   // a result, a read, a feed or a restored state contradicts the history
-	ruleProgress = "progress" // without faults, a documented task does not end, or a client is not served
+	ruleProgress = "progress" // without faults, a documented task does not end, a client is not served, or an election has no cause
 	ruleEconomy  = "economy"  // without faults, a follower receives much more than it needs
 	ruleTruth    = "truth"    // the product reports something that the test knows to be false
-	ruleCalm     = "calm"     // without faults, a command or a slow call fails, or an election has no cause
 	ruleHistory  = "history"  // two servers of a cluster acknowledge writes in different histories
 	rulePolicy   = "policy"   // an access right or upgrade hold is not enforced, or a mistake is accepted
 	ruleCrash    = "crash"    // a virtual process, or the test process itself, has exited unexpectedly
@@ -98,6 +102,9 @@ type result struct {
 	Elapsed                           time.Duration
 	Digest                            uint32
 	Failure                           *failure
+
+	Extended int      // how many commands got a longer --timeout than their default
+	Late     []string // those among them that outlasted the default, each as its taskOf
 }
 
 // resultPrefix starts the last line of a run's output, which holds the result as JSON.
@@ -209,12 +216,12 @@ func (w *world) newMachine(name string) *virtual.Machine {
 	return m
 }
 
-// eventually repeats try until it succeeds. It returns the last error if calmMax has passed.
+// eventually repeats try until it succeeds. It returns the last error if taskMax has passed.
 func (w *world) eventually(try func() error) error {
 	began := w.Elapsed()
 	for {
 		err := try()
-		if err == nil || w.Elapsed()-began > w.calmMax() {
+		if err == nil || w.Elapsed()-began > w.taskMax() {
 			return err
 		}
 		time.Sleep(100*time.Millisecond + (w.Elapsed()-began)/2)
