@@ -55,8 +55,14 @@ func Open(dir string, options *pebble.Options) (db *pebble.DB, err error) {
 			err = fmt.Errorf("%w: pebble panicked: %v", persistentlog.ErrDamaged, r)
 		}
 	}()
+	disk := &openingFS{FS: options.FS}
+	options = options.Clone()
+	options.FS = disk
 	if db, err = pebble.Open(dir, options); err != nil {
 		return nil, err
+	}
+	if disk.listErr != nil {
+		return nil, errors.Join(disk.listErr, db.Close())
 	}
 	if compactions, ok := options.Experimental.CompactionScheduler.(*compactionScheduler); ok {
 		compactions.enable()
