@@ -3,6 +3,7 @@ package rows
 import (
 	"bytes"
 	"iter"
+	"math"
 	"unsafe"
 
 	"github.com/tidwall/btree"
@@ -19,6 +20,9 @@ func (Memory) NewTree() Tree {
 
 // Err implements Store.
 func (Memory) Err() error { return nil }
+
+// LoadBytesMax implements Store. A tree needs as much memory as all its keys anyway, and loads one run much faster than several.
+func (Memory) LoadBytesMax() int { return math.MaxInt }
 
 // An entry points to a key that is followed by its row. Two slices would triple the memory of the tree's nodes.
 type entry struct {

@@ -8,10 +8,6 @@ import (
 	"github.com/oarlock/oarlock/internal/rows"
 )
 
-// indexRunBytes limits the memory for the entries that are sorted together, if the tree lies on disk. A tree in memory needs
-// as much space as all its entries anyway, and loads one run much faster than several.
-const indexRunBytes = 32 << 20
-
 // newIndexes returns an empty tree for each index.
 func (t *table) newIndexes() (indexes []rows.Tree) {
 	for range t.indexers {
@@ -38,10 +34,10 @@ func (t *table) buildIndexes(c *tableContent) error {
 		return err
 	}
 	run := t.newDeriver(t.indexers)
-	_, isInMemory := t.set.store.(rows.Memory)
+	runBytesMax := t.set.store.LoadBytesMax()
 	readErr := view.Each(func(key, row []byte) bool {
 		err = run.add(c.codec, key, row)
-		if err == nil && !isInMemory && run.size() >= indexRunBytes {
+		if err == nil && run.size() >= runBytesMax {
 			err = run.moveInto(c.indexes)
 		}
 		return err == nil

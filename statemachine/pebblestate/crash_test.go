@@ -17,13 +17,14 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/internal/items"
+	"github.com/oarlock/oarlock/internal/rows/diskrows"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-var crashes = flag.Int("crashes", 40, "the number of crashes in TestEveryCrashLeavesAStateAtOrAfterTheLastSync")
+var crashes = flag.Int("crashes", 100, "the number of crashes in TestEveryCrashLeavesAStateAtOrAfterTheLastSync")
 
 // failingDisk fails every write after a number of them, as a full disk does.
 type failingDisk struct {
@@ -46,6 +47,12 @@ func (d *failingDisk) MaybeError(op errorfs.Op) error {
 	return nil
 }
 
+func (d *failingDisk) failAfter(writes int) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.left = min(d.left, writes)
+}
+
 // crashRun drives a machine and records every state that it may have after a crash.
 type crashRun struct {
 	t      *testing.T
@@ -66,12 +73,7 @@ func (c *crashRun) applyBatch(m *Machine) error {
 		want[i] = next.apply(entries[i])
 	}
 	next.index++
-	change := statemachine.Record{Key: []byte{byte(c.r.IntN(4))}}
-	delete(next.records, string(change.Key))
-	if c.r.IntN(3) > 0 {
-		change.Value = make([]byte, c.r.IntN(3))
-		next.records[string(change.Key)] = string(change.Value)
-	}
+	change := next.changeRecord(c.r)
 	c.states = append(c.states, next)
 	if err := m.ApplyDurable(entries, got, next.index, func() []statemachine.Record { return []statemachine.Record{change} }); err != nil {
 		return err
@@ -85,14 +87,13 @@ func (c *crashRun) restore(m *Machine) error {
 	next := newOracle()
 	next.index, next.records["restored"] = c.newest().index+1, "yes"
 	for i := range 3 {
-		key := append(fmt.Append(nil, c.r.IntN(9), i), make([]byte, c.r.IntN(m.db.restoreBatchBytes()))...)
+		key := append(fmt.Append(nil, c.r.IntN(9), i), make([]byte, c.r.IntN(m.db.sizes.BatchBytes))...)
 		value := make([]byte, c.r.IntN(m.db.memtableBytes))
 		_, _ = rand.NewChaCha8([32]byte{key[0]}).Read(value) // Random bytes survive compression.
 		next.items[string(key)] = items.Item{Key: key, Value: value, Due: c.time + 1 + c.r.Int64N(99)}
 	}
 	stream := next.snapshot(c.t)
 	if c.r.IntN(2) == 0 {
-		errBrokeOff := errors.New("broke off")
 		err := m.RestoreDurable(io.MultiReader(bytes.NewReader(stream[:len(stream)-9]), iotest.ErrReader(errBrokeOff)), next.index, nil)
 		require.Error(c.t, err)
 		if errors.Is(err, errBrokeOff) {
@@ -111,26 +112,41 @@ func requireNoStagedTables(t *testing.T, m *Machine) {
 	require.NotContains(t, fmt.Sprint(names), stagedSuffix)
 }
 
-func (c *crashRun) step(m *Machine) error {
-	switch c.r.IntN(60) {
+// step makes a random call. The lower the number of choices, the more likely is one that makes the newest state durable.
+func (c *crashRun) step(m *Machine, choices int) (err error) {
+	before := c.newest()
+	switch c.r.IntN(choices) {
 	case 0, 1, 2:
-		return c.restore(m)
-	case 3, 4, 5, 6:
-		err := m.SyncDurable(c.newest().index)
-		if err == nil {
-			c.states = c.states[len(c.states)-1:]
+		err = c.restore(m)
+		if c.newest() == before {
+			return err
 		}
-		return err
+	case 3, 4, 5:
+		err = m.SyncDurable(before.index)
+	case 6:
+		err = m.FlushDurable(before.index)
+	default:
+		return c.applyBatch(m)
 	}
-	return c.applyBatch(m)
+	if err == nil {
+		c.states = c.states[len(c.states)-1:]
+	}
+	return err
 }
 
 // runUntilCrash returns the disk after a power cut or after the end of the process. The disk may have failed before.
 func (c *crashRun) runUntilCrash(disk *vfs.MemFS) *vfs.MemFS {
-	failing := &failingDisk{left: c.r.IntN(600), removes: c.r.IntN(4) > 0}
-	m, err := Open(testDir, testOptions(errorfs.Wrap(disk, failing)))
+	failing := &failingDisk{left: c.r.IntN(1000), removes: c.r.IntN(4) > 0}
+	options := testOptions(errorfs.Wrap(disk, failing))
+	options.sizes = diskrows.RandomSizes(c.r)
+	m, err := Open(testDir, options)
 	for steps := c.r.IntN(60); err == nil && steps > 0; steps-- {
-		err = c.step(m)
+		choices := 60
+		if steps == 1 && c.r.IntN(4) > 0 { // The disk fails inside a call that promises durability.
+			failing.failAfter(c.r.IntN(2 << c.r.IntN(6)))
+			choices = 7
+		}
+		err = c.step(m, choices)
 		if failing.removes {
 			requireNoStagedTables(c.t, m)
 		}
@@ -148,6 +164,19 @@ func (c *crashRun) runUntilCrash(disk *vfs.MemFS) *vfs.MemFS {
 	return after
 }
 
+// openWithAFailedRead starts on a disk that fails one read. That must not cost a later start any transaction.
+func (c *crashRun) openWithAFailedRead(disk vfs.FS) {
+	fault := new(readFault)
+	fault.set(1 + c.r.IntN(120))
+	m, err := Open(testDir, testOptions(errorfs.Wrap(disk, fault)))
+	fault.set(0)
+	if err != nil {
+		require.ErrorContains(c.t, err, syscall.EIO.Error())
+		return
+	}
+	requireClosed(c.t, m)
+}
+
 func TestEveryCrashLeavesAStateAtOrAfterTheLastSync(t *testing.T) {
 	slowtest.Mark(t)
 	t.Parallel()
@@ -156,6 +185,9 @@ func TestEveryCrashLeavesAStateAtOrAfterTheLastSync(t *testing.T) {
 	disk := vfs.NewCrashableMem()
 	for range *crashes {
 		disk = c.runUntilCrash(disk)
+		if c.r.IntN(2) == 0 {
+			c.openWithAFailedRead(disk)
+		}
 		m := mustOpen(t, testOptions(disk))
 		index, _, err := m.Load()
 		require.NoError(t, err)

@@ -127,6 +127,37 @@ func TestDamagedTableStopsTheReplicaEvenIfTheApplicationRecovers(t *testing.T) {
 	require.NoError(t, m.Close())
 }
 
+func TestItemThatContradictsTheStoredHashReachesNoSnapshot(t *testing.T) {
+	m := mustOpen(t, testOptions(vfs.NewMem()))
+	put(t, m, 1, 1, 2, 3)
+	require.NoError(t, m.db.Set(m.tx.meta.Generation.key(nil, spaceItems, []byte{2}), []byte("\x00other"), pebble.NoSync))
+	snapshot, err := m.Snapshot()
+	require.NoError(t, err)
+	var written bytes.Buffer
+	_, err = snapshot.WriteTo(&written)
+	require.ErrorIs(t, err, ErrDamaged)
+	require.NoError(t, m.Close())
+
+	other := mustOpen(t, testOptions(vfs.NewMem()))
+	require.Error(t, other.RestoreDurable(&written, 1, nil))
+	require.NoError(t, other.Close())
+}
+
+func TestFailedMigrationOfANewDatabaseLeavesNothing(t *testing.T) {
+	options, failure := testOptions(vfs.NewMem()), errBrokeOff
+	count := func(tx *Tx) { tx.Set([]byte{byte(tx.Len())}, nil) }
+	options.Migrations = []func(*Tx) error{func(tx *Tx) error { count(tx); return nil }, func(tx *Tx) error { count(tx); return failure }}
+	m := mustOpen(t, options)
+	require.ErrorIs(t, m.Fill(func(*Tx) error { return nil }), failure)
+	failure = nil
+	require.NoError(t, m.Fill(func(tx *Tx) error {
+		tx.Rollback() // It must keep what the migrations have written.
+		require.Equal(t, []any{2, uint64(3)}, []any{tx.Len(), tx.Version()})
+		return nil
+	}))
+	require.NoError(t, m.Close())
+}
+
 func TestCloseEndsOpenSnapshots(t *testing.T) {
 	m := mustOpen(t, testOptions(vfs.NewMem()))
 	snapshot, err := m.Snapshot()

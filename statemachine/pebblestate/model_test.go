@@ -103,7 +103,10 @@ func (o *oracle) Get(key []byte) ([]byte, bool) {
 
 func (o *oracle) SetExpiring(key, value []byte, due int64) bool {
 	_, existed := o.Get(key)
-	o.items[string(key)] = items.Item{Key: key, Value: value, Due: due}
+	if due < 0 {
+		due = 1
+	}
+	o.items[string(key)] = items.Item{Key: bytes.Clone(key), Value: bytes.Clone(value), Due: due}
 	return existed
 }
 
@@ -117,10 +120,22 @@ func (o *oracle) Rollback() { o.items = maps.Clone(o.before) }
 
 func (o *oracle) Len() int { return len(o.items) }
 
-func (o *oracle) apply(entry statemachine.Entry) []byte {
-	maps.DeleteFunc(o.items, func(_ string, it items.Item) bool { return it.Due != 0 && it.Due <= entry.Time })
+// begin starts a command at the given time.
+func (o *oracle) begin(now int64) {
+	maps.DeleteFunc(o.items, func(_ string, it items.Item) bool { return it.Due != 0 && it.Due <= now })
 	o.before = maps.Clone(o.items)
+}
+
+func (o *oracle) apply(entry statemachine.Entry) []byte {
+	o.begin(entry.Time)
 	return runProgram(o, entry)
+}
+
+func (o *oracle) hash() (sum uint64) {
+	for _, it := range o.items {
+		sum += it.Hash()
+	}
+	return sum
 }
 
 func (o *oracle) snapshot(t *testing.T) []byte {
@@ -130,6 +145,17 @@ func (o *oracle) snapshot(t *testing.T) []byte {
 	_, err := items.WriteSnapshot(&b, len(sorted), slices.Values(sorted))
 	require.NoError(t, err)
 	return b.Bytes()
+}
+
+// changeRecord sets or deletes a record, and returns that change.
+func (o *oracle) changeRecord(r *rand.Rand) statemachine.Record {
+	change := statemachine.Record{Key: []byte{byte(r.IntN(4))}}
+	delete(o.records, string(change.Key))
+	if r.IntN(3) > 0 {
+		change.Value = make([]byte, r.IntN(3))
+		o.records[string(change.Key)] = string(change.Value)
+	}
+	return change
 }
 
 func (o *oracle) recordList() (records []statemachine.Record) {
@@ -146,13 +172,20 @@ func (o *oracle) requireHeldBy(t *testing.T, m *Machine) {
 	require.NoError(t, err)
 	require.Equal(t, o.index, index)
 	require.Equal(t, o.recordList(), records)
+	o.requireItems(t, m)
+}
+
+// requireItems compares the items and the next expiry.
+func (o *oracle) requireItems(t *testing.T, m *Machine) {
+	t.Helper()
+	require.Equal(t, o.hash(), m.StateHash())
 	snapshot, err := m.Snapshot()
 	require.NoError(t, err)
 	var b bytes.Buffer
 	_, err = snapshot.WriteTo(&b)
 	require.NoError(t, err)
 	require.NoError(t, snapshot.Close())
-	require.True(t, bytes.Equal(o.snapshot(t), b.Bytes()), "the items differ at index %d", index)
+	require.True(t, bytes.Equal(o.snapshot(t), b.Bytes()), "the items differ at index %d", o.index)
 	o.requireNextDue(t, m)
 }
 

@@ -5,13 +5,16 @@ import (
 	"maps"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/internal/rows"
 	"github.com/oarlock/oarlock/internal/rows/diskrows"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 )
 
@@ -26,6 +29,14 @@ func randomKeys(r *rand.Rand) []string {
 		}
 	}
 	return keys
+}
+
+// randomValue returns a value that is rarely too large for a gap to keep, or for one block of a table.
+func randomValue(r *rand.Rand) string {
+	if r.IntN(30) == 0 {
+		return strings.Repeat(fmt.Sprint(r.IntN(10)), r.IntN(1<<r.IntN(14)))
+	}
+	return pick(r, "", fmt.Sprint(r.IntN(1000)))
 }
 
 // randomMemtableBytes returns a size that a history fills several times, or never.
@@ -63,6 +74,7 @@ type treeHistory struct {
 	t     *testing.T
 	r     *rand.Rand
 	store rows.Store
+	fault *readFault
 	keys  []string
 	trees [2]*checkedTree
 
@@ -75,20 +87,19 @@ func (h *treeHistory) step(depth int) {
 	tree := h.trees[i]
 	switch n := h.r.IntN(200); {
 	case n < 60:
-		tree.want[key] = pick(h.r, "", fmt.Sprint(h.r.IntN(1000)))
-		tree.Set([]byte(key), []byte(tree.want[key]))
+		tree.want[key] = randomValue(h.r)
+		ownKey, ownRow := []byte(key), []byte(tree.want[key])
+		tree.Set(ownKey, ownRow)
+		spoil(ownKey, ownRow)
 	case n < 110:
 		delete(tree.want, key)
 		tree.Delete([]byte(key))
 	case n < 150 || depth > 1:
-		want, exists := tree.want[key]
-		row, found := tree.Get([]byte(key))
-		requireSame(h.t, []any{key, exists, want}, []any{key, found, string(row)})
-	case n < 195:
+		h.get(tree, key)
+	case n < 193:
 		h.scan(tree, depth)
-	case n < 199:
-		h.closeView()
-		h.openView(tree)
+	case n < 198:
+		h.renewView()
 	default:
 		tree.Drop()
 		h.trees[i] = h.load(pick(h.r, tree.want, map[string]string{}))
@@ -119,29 +130,61 @@ func (h *treeHistory) scan(tree *checkedTree, depth int) {
 	requireSame(h.t, want[:min(count, len(want))], got)
 }
 
+// load fills a tree from sorted runs that overlap. Before that, it may abandon the load of another tree.
 func (h *treeHistory) load(want map[string]string) *checkedTree {
-	tree := h.store.NewTree()
+	runs := make([][]pair, 1+h.r.IntN(3))
 	for _, p := range sortedPairs(want, anyKey) {
-		require.NoError(h.t, tree.Load([]byte(p.key), []byte(p.value)))
+		i := h.r.IntN(len(runs))
+		runs[i] = append(runs[i], p)
 	}
-	require.NoError(h.t, tree.FinishLoad())
+	if h.r.IntN(4) == 0 {
+		abandoned := h.store.NewTree()
+		loadRun(abandoned, runs[0])
+		abandoned.Drop()
+	}
+	tree := h.store.NewTree()
+	for _, run := range runs {
+		loadRun(tree, run)
+		stopAt(tree.FinishLoad())
+	}
+	if len(want) > 0 { // A tree must not mistake the last loaded key for one that it has read.
+		h.get(&checkedTree{tree, want}, slices.Concat(runs...)[len(want)-1].key)
+	}
 	return &checkedTree{tree, want}
+}
+
+func loadRun(tree rows.Tree, run []pair) {
+	for _, p := range run {
+		ownKey, ownRow := []byte(p.key), []byte(p.value)
+		stopAt(tree.Load(ownKey, ownRow))
+		spoil(ownKey, ownRow)
+	}
+}
+
+func (h *treeHistory) get(tree *checkedTree, key string) {
+	want, exists := tree.want[key]
+	row, found := tree.Get([]byte(key))
+	requireSame(h.t, []any{key, exists, want}, []any{key, found, string(row)})
 }
 
 func (h *treeHistory) openView(tree *checkedTree) {
 	view, err := tree.View()
-	require.NoError(h.t, err)
+	stopAt(err)
 	h.view, h.viewWant = view, sortedPairs(tree.want, anyKey)
 }
 
 func (h *treeHistory) closeView() {
-	var got []pair
-	require.NoError(h.t, h.view.Each(func(key, row []byte) bool {
-		got = append(got, pair{string(key), string(row)})
-		return true
-	}))
-	require.NoError(h.t, h.view.Close())
-	requireSame(h.t, h.viewWant, got)
+	view := h.view
+	h.view = nil
+	defer func() { require.NoError(h.t, view.Close()) }()
+	for _, count := range []int{1 + h.r.IntN(len(h.keys)), len(h.keys) + 1} {
+		var got []pair
+		stopAt(view.Each(func(key, row []byte) bool {
+			got = append(got, pair{string(key), string(row)})
+			return len(got) < count
+		}))
+		requireSame(h.t, h.viewWant[:min(count, len(h.viewWant))], got)
+	}
 }
 
 func (h *treeHistory) run() {
@@ -149,26 +192,65 @@ func (h *treeHistory) run() {
 		h.trees[i] = h.load(map[string]string{})
 	}
 	h.openView(h.trees[0])
+	defer func() {
+		if h.view != nil {
+			require.NoError(h.t, h.view.Close())
+		}
+	}()
+	disk, isOnDisk := h.store.(*rowStore)
 	for range 800 {
-		h.step(0)
-		if disk, ok := h.store.(*rowStore); ok {
+		step := func() { h.step(0) }
+		if isOnDisk && h.r.IntN(60) == 0 {
+			require.NoError(h.t, disk.db.Flush())
+			step = pick(h.r, step, h.renewView, func() { h.scan(h.trees[0], 0) }) // No cache has the new table.
+		}
+		if h.fault.during(h.t, h.r, step) {
+			return
+		}
+		if isOnDisk {
 			requireBoundedMemory(h.t, &disk.db.gaps)
 		}
 	}
 	h.closeView()
 }
 
+func (h *treeHistory) renewView() {
+	h.closeView()
+	h.openView(pick(h.r, h.trees[:]...))
+}
+
+func openRandomRows(t *testing.T, r *rand.Rand, disk vfs.FS) *rowStore {
+	store, _, err := openRows(testDir, diskrows.Options{
+		FS: disk, Share: pick(r, 1, 1000), MemtableBytes: randomMemtableBytes(r), Sizes: diskrows.RandomSizes(r),
+	})
+	require.NoError(t, err)
+	return store.(*rowStore)
+}
+
 func TestRowTreesEqualPlainMapsWithAnySizes(t *testing.T) {
-	r := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
-	for range 16 {
-		disk, database, err := openRows(testDir, diskrows.Options{
-			FS: vfs.NewMem(), Share: pick(r, 1, 1000), MemtableBytes: randomMemtableBytes(r), Sizes: diskrows.RandomSizes(r),
-		})
-		require.NoError(t, err)
+	r, histories := rand.New(rand.NewPCG(testcluster.Seed(t), 0)), 60
+	if testing.Short() {
+		histories = 5
+	}
+	for range histories {
+		disk := openRandomRows(t, r, vfs.NewMem())
 		for _, store := range []rows.Store{disk, rows.Memory{}} {
 			h := treeHistory{t: t, r: r, store: store, keys: randomKeys(r)}
 			h.run()
 		}
-		require.NoError(t, database.Close())
+		require.NoError(t, disk.Close())
+		require.ErrorIs(t, disk.Err(), errRowsClosed)
+	}
+}
+
+func TestFailedReadOfATreeGivesNoWrongResult(t *testing.T) {
+	slowtest.Mark(t)
+	r := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
+	for range 300 {
+		fault := new(readFault)
+		disk := openRandomRows(t, r, errorfs.Wrap(vfs.NewMem(), fault))
+		h := treeHistory{t: t, r: r, store: disk, fault: fault, keys: randomKeys(r)}
+		h.run()
+		requireClosed(t, disk)
 	}
 }

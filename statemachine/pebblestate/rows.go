@@ -63,6 +63,9 @@ func (s *rowStore) Err() error {
 	return nil
 }
 
+// LoadBytesMax implements rows.Store.
+func (s *rowStore) LoadBytesMax() int { return s.db.sizes.LoadBytes }
+
 // use runs work unless the store has failed. It checks again afterwards, because a failed store only pretends to write.
 func (s *rowStore) use(work func() error) error {
 	if err := s.Err(); err != nil {

@@ -107,9 +107,6 @@ func (m *Machine) RestoreDurable(snapshot io.Reader, index uint64, records []sta
 	return m.use(func() error { return m.restore(snapshot, meta{Index: index}, records) })
 }
 
-// restoreBatchBytes returns the size of the batches in which a restore writes the deadlines, which do not arrive in order.
-func (d *database) restoreBatchBytes() int { return d.memtableBytes / 64 }
-
 func (m *Machine) restore(snapshot io.Reader, next meta, records []statemachine.Record) error {
 	previous := m.tx.meta.Generation
 	next.Generation, next.Version = previous+1, m.tx.meta.Version
@@ -125,7 +122,7 @@ func (m *Machine) restore(snapshot io.Reader, next meta, records []statemachine.
 			key = next.Generation.deadlineKey(key[:0], it.Due, it.Key)
 			m.tx.check(batch.Set(key, nil, nil))
 		}
-		if batch.Len() < m.db.restoreBatchBytes() {
+		if batch.Len() < m.db.sizes.BatchBytes {
 			return nil
 		}
 		return m.db.write(batch)

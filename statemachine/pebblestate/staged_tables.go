@@ -20,10 +20,6 @@ const (
 	stagedNameFormat = "temporary.%06d" + stagedSuffix
 )
 
-// stagedSyncBytes is how much of a table is written between flushes to disk, so that a restore does not delay the log's
-// syncs for long.
-const stagedSyncBytes = 4 << 20
-
 // stagedTables writes sorted keys into tables, and then adds those to the database (design/snapshots.md#pebble). Each
 // byte reaches the disk once. In a batch, it would pass through the write-ahead log, a flush and compactions.
 type stagedTables struct {
@@ -45,7 +41,7 @@ func (s *stagedTables) add(key, value []byte) error {
 	if err := s.writer.Set(key, value); err != nil {
 		return err
 	}
-	if int64(s.writer.Raw().EstimatedSize()) < s.db.options.TargetFileSizes[0] {
+	if s.writer.Raw().EstimatedSize() < uint64(s.db.sizes.StagedBytes) {
 		return nil
 	}
 	return s.startClosing()
@@ -58,7 +54,7 @@ func (s *stagedTables) startTable() error {
 	if err != nil {
 		return err
 	}
-	file = vfs.NewSyncingFile(file, vfs.SyncingFileOptions{BytesPerSync: stagedSyncBytes})
+	file = vfs.NewSyncingFile(file, vfs.SyncingFileOptions{BytesPerSync: s.db.sizes.SyncBytes})
 	s.paths = append(s.paths, path)
 	s.writer = sstable.NewWriter(objstorageprovider.NewFileWritable(file), o.MakeWriterOptions(0, s.db.TableFormat()))
 	return nil

@@ -76,12 +76,10 @@ func (tx *Tx) remember(key []byte, old items.Item, existed bool) {
 	tx.undo = append(tx.undo, replaced{items.Item{Key: copied[:len(key)], Value: copied[len(key):], Due: old.Due}, existed})
 }
 
-// undoBytesKept is the largest undo buffer that is kept for the next command.
-const undoBytesKept = 4 << 20
-
 func (tx *Tx) forgetUndo() {
 	clear(tx.undo)
-	if tx.undo, tx.undoBytes = tx.undo[:0], tx.undoBytes[:0]; cap(tx.undoBytes) > undoBytesKept {
+	tx.undo, tx.undoBytes = tx.undo[:0], tx.undoBytes[:0]
+	if cap(tx.undoBytes) > tx.db.sizes.UndoBytes {
 		tx.undo, tx.undoBytes = nil, nil
 	}
 }

@@ -111,9 +111,12 @@ func (s *lightShip) keepIndexes() {
 }
 
 func TestRestoreCountsExactlyTheElementsThatTheProgramDropsAtRandom(t *testing.T) {
-	r := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
+	r, rounds := rand.New(rand.NewPCG(testcluster.Seed(t), 0)), 100
+	if testing.Short() {
+		rounds = 10
+	}
 	light := newMachine[lightShip](indexedProgram)
-	for range 100 {
+	for range rounds {
 		full := newMachine[ship]()
 		full.start(t, rows.Memory{}, full.Schema())
 		var want map[string]uint64

@@ -1,6 +1,7 @@
 package tables
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"iter"
@@ -12,13 +13,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock"
-	"github.com/oarlock/oarlock/internal/rows"
-	"github.com/oarlock/oarlock/internal/rows/diskrows"
-	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/statemachine"
 )
@@ -53,7 +50,11 @@ func randomPair(r *rand.Rand) pair {
 type job struct {
 	Tags  []pair
 	Level uint64
+	Data  []byte
 }
+
+// largeText exceeds a chunk of a snapshot.
+var largeText = strings.Repeat("large", 60<<10)
 
 func tagsOf(_ pair, j job) []pair { return j.Tags }
 
@@ -121,13 +122,31 @@ func (w *worker) put(k pair) {
 	for range w.r.IntN(4) {
 		j.Tags = append(j.Tags, randomPair(w.r))
 	}
-	w.state.Jobs.Put(k, j)
+	if w.r.IntN(4) == 0 {
+		j.Data = []byte(largeText[w.r.IntN(5):][:pick(w.r, 1, 2, 3, 1+w.r.IntN(1<<w.r.IntN(17)))]) // Some exceed the undo's buffer.
+	}
+	own := job{slices.Clone(j.Tags), j.Level, slices.Clone(j.Data)}
+	w.state.Jobs.Put(k, own)
+	own.spoil()
 	w.want.jobs[k] = j
 }
 
+// spoil overwrites a row that belongs to the caller.
+func (j job) spoil() {
+	clear(j.Tags)
+	clear(j.Data)
+}
+
+func (j job) equal(other job) bool {
+	return j.Level == other.Level && slices.Equal(j.Tags, other.Tags) && bytes.Equal(j.Data, other.Data)
+}
+
 func (w *worker) delete(k pair) {
-	_, found := w.want.jobs[k]
-	require.Equal(w.t, found, w.state.Jobs.Delete(k))
+	want, exists := w.want.jobs[k]
+	got, found := w.state.Jobs.Get(k)
+	require.Equal(w.t, exists, w.state.Jobs.Delete(k))
+	require.True(w.t, exists == found && want.equal(got), "row %v", k)
+	got.spoil()
 	delete(w.want.jobs, k)
 }
 
@@ -160,9 +179,13 @@ func (w *worker) step(isInLoop bool) {
 		w.state.Alarms = oarlock.Timers{}
 		clear(w.want.alarms)
 	case n < 145 || isInLoop:
+		note := ""
+		if w.r.IntN(10) == 0 {
+			note = largeText
+		}
 		for _, m := range []*meters{&w.state.Meters, &w.want.meters} {
 			m.Count++
-			m.Notes[1] = alarm
+			m.Notes = [2]string{note, alarm}
 		}
 		w.state.Changed(alarm)
 	default:
@@ -230,7 +253,8 @@ func (w *worker) loop() {
 		selected(s, byTag.Of(&w.state.Jobs).Prefix(s.prefix, s.fields))(visit)
 	} else {
 		selected(s, w.state.Jobs.Prefix(s.prefix, s.fields))(func(k pair, j job) bool {
-			require.Equal(w.t, before[k], j)
+			require.True(w.t, before[k].equal(j), "row %v", k)
+			j.spoil()
 			return visit(k, k)
 		})
 	}
@@ -239,18 +263,17 @@ func (w *worker) loop() {
 
 // A plantHistory runs replicas with random programs and stores, and the oracle.
 type plantHistory struct {
-	t        *testing.T
-	r        *rand.Rand
-	disk     rows.Store
+	environment
 	replicas [3]*machine[*plant]
 	schema   []string
 	oracle   plainPlant
 	round    int64
+	earlier  []byte // a snapshot of an earlier round
 }
 
 func (h *plantHistory) newReplica() *machine[*plant] {
 	m := newMachine[plant](pick(h.r, plainProgram, atomicProgram), pick(h.r, plainProgram, indexedProgram, indexedProgram))
-	m.start(h.t, pick[rows.Store](h.r, h.disk, rows.Memory{}), h.schema)
+	m.start(h.t, h.randomStore(), h.schema)
 	return m
 }
 
@@ -258,6 +281,7 @@ func (h *plantHistory) newReplica() *machine[*plant] {
 const (
 	withSuccess = iota
 	withFailedPut
+	withIgnoredFailure
 	withAssignment
 	withRefusal
 )
@@ -268,6 +292,9 @@ func (h *plantHistory) function(end int, after *plainPlant) func(*plant) {
 	return func(s *plant) {
 		*after = h.oracle.clone()
 		w := worker{h.t, rand.New(rand.NewPCG(seed, 0)), s, after, h.round}
+		if end == withIgnoredFailure {
+			panicOf(func() { s.Jobs.Put(pair{Name: tooLongText}, job{}) })
+		}
 		for range steps {
 			w.step(false)
 		}
@@ -283,7 +310,7 @@ func (h *plantHistory) function(end int, after *plainPlant) func(*plant) {
 
 func (h *plantHistory) command() {
 	var after plainPlant
-	end := pick(h.r, withSuccess, withSuccess, withSuccess, withFailedPut, withAssignment, withRefusal)
+	end := pick(h.r, withSuccess, withSuccess, withSuccess, withSuccess, withFailedPut, withIgnoredFailure, withAssignment, withRefusal)
 	function, hash := h.function(end, &after), h.replicas[0].StateHash()
 	for _, m := range h.replicas {
 		err := m.refuse(map[int]error{withRefusal: errRefused}[end], function)
@@ -294,6 +321,13 @@ func (h *plantHistory) command() {
 	} else {
 		require.Equal(h.t, hash, h.replicas[0].StateHash())
 	}
+}
+
+// writeInQuery must fail, and change nothing.
+func (h *plantHistory) writeInQuery() {
+	k := randomPair(h.r)
+	write := pick(h.r, func(s *plant) { s.Jobs.Put(k, job{}) }, func(s *plant) { s.Jobs.Delete(k) }, func(s *plant) { s.Jobs.Clear() })
+	require.ErrorContains(h.t, pick(h.r, h.replicas[:]...).read(write), "can be changed only in a command")
 }
 
 func (h *plantHistory) fireAlarm() {
@@ -324,8 +358,9 @@ func (h *plantHistory) restore(snapshot statemachine.Snapshot) {
 			require.NoError(h.t, m.Close())
 			h.replicas[i] = h.newReplica()
 		}
-		require.NoError(h.t, h.replicas[i].load(data, h.schema))
+		require.NoError(h.t, h.replicas[i].loadFrom(h.inPieces(data), h.schema))
 	}
+	h.earlier = data
 }
 
 func (h *plantHistory) compare() {
@@ -338,7 +373,11 @@ func (h *plantHistory) compare() {
 					got.alarms[fmt.Sprint(n)] = due
 				}
 			}
-			require.Equal(h.t, h.oracle, got)
+			if !maps.EqualFunc(h.oracle.jobs, got.jobs, job.equal) {
+				require.Equal(h.t, h.oracle.jobs, got.jobs)
+			}
+			require.Equal(h.t, h.oracle.alarms, got.alarms)
+			require.True(h.t, h.oracle.meters == got.meters, "%.20v", got.meters)
 			require.Len(h.t, h.oracle.jobs, s.Jobs.Len())
 		}))
 		m.requireIndexes(h.t)
@@ -349,15 +388,20 @@ func (h *plantHistory) compare() {
 	}
 }
 
-func (h *plantHistory) run() {
+func (h *plantHistory) run(rounds int64) {
 	for i := range h.replicas {
 		h.replicas[i] = h.newReplica()
 	}
-	for h.round = 1; h.round <= 300; h.round++ {
+	h.earlier = h.replicas[0].save(h.t)
+	for h.round = 1; h.round <= rounds; h.round++ {
 		snapshot, err := pick(h.r, h.replicas[:]...).Snapshot()
 		require.NoError(h.t, err)
 		before := h.oracle.clone()
 		pick(h.r, h.command, h.command, h.fireAlarm)()
+		if h.r.IntN(6) == 0 {
+			h.writeInQuery()
+			h.failTransfers(pick(h.r, h.replicas[:]...), h.earlier)
+		}
 		h.compare()
 		if h.r.IntN(10) == 0 {
 			h.restore(snapshot)
@@ -372,20 +416,23 @@ func (h *plantHistory) run() {
 			}
 		}
 	}
+	for _, m := range h.replicas {
+		require.NoError(h.t, m.Close())
+	}
 }
 
 func TestCommandsAndTimersThatFailAtAnyPointEqualPlainMaps(t *testing.T) {
-	slowtest.Mark(t)
-	seed := testcluster.Seed(t)
-	for i := range uint64(*histories) {
+	seed, count, rounds := testcluster.Seed(t), *histories, int64(300)
+	if testing.Short() {
+		count, rounds = 1, 60
+	}
+	for i := range uint64(count) {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
-			r := rand.New(rand.NewPCG(seed, i))
-			options := diskrows.Options{FS: vfs.NewMem(), Share: pick(r, 1, 1000), MemtableBytes: 32 << 10 << r.IntN(6), Sizes: diskrows.RandomSizes(r)}
 			h := plantHistory{
-				t: t, r: r, disk: openDiskWith(t, options), schema: newMachine[plant](atomicProgram).Schema(),
+				environment: newEnvironment(t, rand.New(rand.NewPCG(seed, i))), schema: newMachine[plant](atomicProgram).Schema(),
 				oracle: plainPlant{jobs: map[pair]job{}, alarms: map[string]int64{}},
 			}
-			h.run()
+			h.run(rounds)
 		})
 	}
 }

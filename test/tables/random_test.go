@@ -1,6 +1,7 @@
 package tables
 
 import (
+	"bytes"
 	"errors"
 	"flag"
 	"fmt"
@@ -15,17 +16,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
 
-	"github.com/oarlock/oarlock/internal/rows"
-	"github.com/oarlock/oarlock/internal/rows/diskrows"
-	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-var histories = flag.Int("histories", 3, "the number of random histories")
+var histories = flag.Int("histories", 4, "the number of random histories")
 
 // plainTable is the oracle.
 type plainTable map[key]row
@@ -163,9 +160,7 @@ func (p program) schema() []string { return releases[p.release](p.trait).Schema(
 
 // A history runs three replicas and the oracle. During a rollout, each replica has one of two releases.
 type history struct {
-	t        *testing.T
-	r        *rand.Rand
-	disk     rows.Store
+	environment
 	replicas [3]*machine[tables]
 	oracle   tables
 
@@ -173,6 +168,7 @@ type history struct {
 	schema        []string
 	common        paths // what both releases have
 	backups       []*backup
+	earlier       []byte // a snapshot under the active schema
 }
 
 // A backup is a snapshot that is written only when it is needed, so that writes come in between.
@@ -194,7 +190,7 @@ func pathsOf(schema, other []string) paths {
 
 func (h *history) newReplica(p program) *machine[tables] {
 	m := releases[p.release](p.trait, pick(h.r, plainProgram, indexedProgram, indexedProgram))
-	m.start(h.t, pick[rows.Store](h.r, h.disk, rows.Memory{}), h.schema)
+	m.start(h.t, h.randomStore(), h.schema)
 	return m
 }
 
@@ -243,15 +239,14 @@ func (h *history) restart(i int, p program) {
 	snapshot := pick(h.r, h.replicas[:]...).save(h.t)
 	require.NoError(h.t, h.replicas[i].Close())
 	h.replicas[i] = h.newReplica(p)
-	require.NoError(h.t, h.replicas[i].load(snapshot, h.schema))
+	require.NoError(h.t, h.replicas[i].loadFrom(h.inPieces(snapshot), h.schema))
+	h.earlier = snapshot
 }
 
 func (h *history) failRestore() {
 	m := pick(h.r, h.replicas[:]...)
-	if snapshot := m.save(h.t); len(m.TableHashes()) > 0 {
-		at := h.r.IntN(len(snapshot))
-		snapshot[at] ^= 1 << h.r.IntN(8)
-		require.Error(h.t, m.load(pick(h.r, snapshot, snapshot[:at]), h.schema))
+	if hasChecksums := bytes.HasPrefix(h.earlier, []byte("\xc1oarlock.tables")); hasChecksums {
+		h.failTransfers(m, h.earlier)
 	}
 }
 
@@ -293,6 +288,7 @@ func (h *history) advance() {
 	h.current, h.schema = h.next, next
 	h.common = pathsOf(next, next)
 	h.compare()
+	h.earlier = h.replicas[0].save(h.t)
 
 	snapshot, err := pick(h.r, h.replicas[:]...).Snapshot()
 	require.NoError(h.t, err)
@@ -325,17 +321,17 @@ func (h *history) compare() {
 	require.NoError(h.t, fresh.Close())
 }
 
-func (h *history) run() {
+func (h *history) run(steps int) {
 	h.schema = releases[0]().Schema()
 	for i := range h.replicas {
 		h.replicas[i] = h.newReplica(program{})
 	}
 	h.advance()
-	for range 300 {
+	for range steps {
 		switch n := h.r.IntN(100); {
-		case n < 80:
+		case n < 78:
 			h.command()
-		case n < 88:
+		case n < 86:
 			h.restart(h.r.IntN(len(h.replicas)), pick(h.r, h.current, h.next, h.next))
 		case n < 90:
 			h.failRestore()
@@ -348,17 +344,20 @@ func (h *history) run() {
 		}
 	}
 	h.advance()
+	for _, m := range h.replicas {
+		require.NoError(h.t, m.Close())
+	}
 }
 
 func TestTablesEqualPlainMapsThroughReleasesRestartsAndRollbacks(t *testing.T) {
-	slowtest.Mark(t)
-	seed := testcluster.Seed(t)
-	for i := range uint64(*histories) {
+	seed, count, steps := testcluster.Seed(t), *histories, 300
+	if testing.Short() {
+		count, steps = 1, 70
+	}
+	for i := range uint64(count) {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
-			r := rand.New(rand.NewPCG(seed, i))
-			options := diskrows.Options{FS: vfs.NewMem(), Share: pick(r, 1, 1000), MemtableBytes: 32 << 10 << r.IntN(6), Sizes: diskrows.RandomSizes(r)}
-			h := history{t: t, r: r, disk: openDiskWith(t, options)}
-			h.run()
+			h := history{environment: newEnvironment(t, rand.New(rand.NewPCG(seed, i)))}
+			h.run(steps)
 		})
 	}
 }

@@ -30,12 +30,20 @@ type Sizes struct {
 	GapBytes      int // limits the memory of the known gaps
 	GapSteps      int // a gap is worth recording if it saves this many of Pebble's steps
 	SingleDeletes int // a tree with this many rows is dropped as one range
+	UndoBytes     int // a larger undo buffer is not kept for the next command
+	LoadBytes     int // see rows.Store.LoadBytesMax
+	BatchBytes    int // a restore writes the deadlines, which do not arrive in order, in batches of this size
+	StagedBytes   int // a restore begins a new table after this much
+	SyncBytes     int // a restore flushes a table to disk after this much, so that it does not delay the log's syncs for long
 }
 
 // RandomSizes returns sizes for a random test, most of which a few rows exceed.
 func RandomSizes(r *rand.Rand) Sizes {
 	upTo := func(bits int) int { return 1 + r.IntN(1<<r.IntN(bits+1)) }
-	return Sizes{PartBytes: upTo(10), GapBytes: 100 * upTo(10), GapSteps: upTo(5), SingleDeletes: upTo(7)}
+	return Sizes{
+		PartBytes: upTo(10), GapBytes: 100 * upTo(10), GapSteps: upTo(5), SingleDeletes: upTo(7), UndoBytes: upTo(8),
+		LoadBytes: 2000 * upTo(6), BatchBytes: upTo(12), StagedBytes: 200 * upTo(10), SyncBytes: upTo(16),
+	}
 }
 
 // Open creates a store in an empty directory. Close it after the servers that use it.
