@@ -18,6 +18,8 @@ const (
 // Receiver passes a stream's chunks to a restore. It holds back the snapshot's last byte, so that the state machine cannot
 // finish before the server allows that. One goroutine may write while another reads.
 type Receiver struct {
+	queuedBytesMax int // tests lower it
+
 	// Only the writer uses these fields until Verify has returned.
 	held   []byte
 	digest digest
@@ -33,7 +35,7 @@ type Receiver struct {
 
 // NewReceiver returns a Receiver for one stream.
 func NewReceiver() *Receiver {
-	r := new(Receiver)
+	r := &Receiver{queuedBytesMax: queuedBytesMax}
 	r.changed = sync.NewCond(&r.mu)
 	return r
 }
@@ -51,7 +53,7 @@ func (r *Receiver) Write(chunk []byte) (int, error) {
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for r.err == nil && r.queued >= queuedBytesMax {
+	for r.err == nil && r.queued >= r.queuedBytesMax {
 		r.changed.Wait()
 	}
 	if r.err != nil {

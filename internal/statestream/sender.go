@@ -40,6 +40,8 @@ func (d *digest) trailer() []byte {
 // Sender answers chunk requests from the output of a snapshot. It keeps every byte that the member may request again, so
 // the stream survives a lost connection. It is safe for concurrent use.
 type Sender struct {
+	aheadBytes, ringBytes int64 // tests lower them
+
 	mu       sync.Mutex
 	changed  *sync.Cond
 	ring     []byte // the byte at offset n is at n % ringBytes
@@ -59,7 +61,7 @@ type Progress struct {
 
 // NewSender returns a Sender that holds no memory until the first request.
 func NewSender() *Sender {
-	s := new(Sender)
+	s := &Sender{aheadBytes: aheadBytes, ringBytes: ringBytes}
 	s.changed = sync.NewCond(&s.mu)
 	return s
 }
@@ -120,15 +122,15 @@ func (w *senderWriter) Write(b []byte) (written int, err error) {
 func (s *Sender) writePart(b []byte) (int, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for s.err == nil && s.written >= s.highest+aheadBytes {
+	for s.err == nil && s.written >= s.highest+s.aheadBytes {
 		s.changed.Wait()
 	}
 	if s.err != nil {
 		return 0, s.err
 	}
-	at := s.written % ringBytes
-	b = b[:min(int64(len(b)), s.highest+aheadBytes-s.written, ringBytes-at)]
-	if s.written < ringBytes {
+	at := s.written % s.ringBytes
+	b = b[:min(int64(len(b)), s.highest+s.aheadBytes-s.written, s.ringBytes-at)]
+	if s.written < s.ringBytes {
 		s.ring = append(s.ring, b...)
 	} else {
 		copy(s.ring[at:], b)
@@ -158,7 +160,7 @@ func (s *Sender) request(offset int64, bytesMax int) (ready bool) {
 }
 
 func (s *Sender) isInWindow(offset int64) bool {
-	return max(s.written-ringBytes, 0) <= offset && offset <= s.written+ringBytes
+	return max(s.written-s.ringBytes, 0) <= offset && offset <= s.written+s.ringBytes
 }
 
 // Chunk waits for up to bytesMax bytes at offset, which must be at most 1 MiB. Beyond the end, it returns an empty last
@@ -179,7 +181,7 @@ func (s *Sender) Chunk(offset int64, bytesMax int) (chunk []byte, last bool, err
 		return nil, true, nil
 	}
 	chunk = make([]byte, min(int64(bytesMax), s.written-offset))
-	n := copy(chunk, s.ring[offset%ringBytes:])
+	n := copy(chunk, s.ring[offset%s.ringBytes:])
 	copy(chunk[n:], s.ring)
 	end := offset + int64(len(chunk))
 	last = end == s.written
