@@ -47,11 +47,17 @@ func (m *countingMachine) Apply(e statemachine.Entry) []byte {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.counts[string(e.Command)]++
+	if bytes.HasPrefix(e.Command, []byte("echo")) {
+		return echoOf(e.Index, e.Command)
+	}
 	if bytes.HasPrefix(e.Command, []byte("large")) {
 		return make([]byte, largeResultBytes)
 	}
 	return fmt.Append(nil, m.counts[string(e.Command)])
 }
+
+// echoOf returns the result of a command that begins with "echo".
+func echoOf(index uint64, command []byte) []byte { return fmt.Appendf(nil, "%d %s", index, command) }
 
 func (m *countingMachine) Query(q []byte) ([]byte, error) {
 	m.mu.Lock()

@@ -18,6 +18,12 @@ import (
 // calls complete.
 func runWithFaults(seed uint64, f modelFaults, calls int) *model {
 	m := newModel(seed, f)
+	m.startCalls(calls)
+	m.finishCalls()
+	return m
+}
+
+func (m *model) startCalls(calls int) {
 	for range calls {
 		if m.chance(0.2) {
 			m.start(OpQuery, m.random.IntN(60), m.drawConsistency())
@@ -29,14 +35,24 @@ func runWithFaults(seed uint64, f modelFaults, calls int) *model {
 			m.run(m.now + time.Duration(m.random.Int64N(int64(20*time.Millisecond))))
 		}
 	}
+}
+
+func (m *model) finishCalls() {
+	f := m.faults
 	// A lagging follower does not recover.
 	m.faults = modelFaults{oldServers: f.oldServers, laggingAnswersBusy: f.laggingAnswersBusy, responseBytesMax: f.responseBytesMax, finalized: f.finalized}
-	m.faults.spareServers = f.spareServers
+	m.faults.spareServers, m.faults.exactIndexes, m.faults.smallServer = f.spareServers, f.exactIndexes, f.smallServer
 	m.leader = 1 + m.random.IntN(m.servers)
 	m.run(m.now + 5*time.Second) // wait until no server is frozen, because a frozen server could lose the next entry
 	m.start(OpPropose, 1)        // the last query may be waiting for this entry
 	m.run(m.now + time.Minute)
-	return m
+}
+
+// close closes the client while calls are pending. The servers still execute what they have received.
+func (m *model) close() {
+	m.core.Close(m.now)
+	m.performActions()
+	m.run(m.now + time.Minute)
 }
 
 // check compares each call's reported outcome with what the model executed.
@@ -58,10 +74,12 @@ func (m *model) check(t require.TestingT) {
 			require.Equal(t, fmt.Sprintf("answer to %s at %d", k.command, k.resultIndex), k.result)
 			m.checkRead(t, k)
 		case k.op != OpPropose:
-			require.ErrorIs(t, k.err, ErrNotSent)
+			mayFail := m.core.closed && errors.Is(k.err, ErrClosed) || m.faults.smallServer > 0 && errors.Is(k.err, ErrTooLarge)
+			require.True(t, mayFail || errors.Is(k.err, ErrNotSent), "%s: %v", k.command, k.err)
 		case k.err == nil:
 			require.Equal(t, 1, n, "%s: a result without an execution", k.command)
 			require.Equal(t, m.results[k.command], k.result)
+			require.True(t, k.index == 0 || k.index == m.indexes[k.command], "%s is reported at %d", k.command, k.index)
 		case wire.ClassOf(k.err) != wire.ClassUnknown:
 			require.Zero(t, n, "%s was answered %v and executed", k.command, k.err)
 			require.True(t, errors.Is(k.err, ErrNotSent) || !errors.Is(k.err, ErrSequence), "%s: %v", k.command, k.err)
@@ -94,12 +112,21 @@ func drawFaults(t *rapid.T) modelFaults {
 		followerLag: p("sicken", 0.02), laggingAnswersBusy: rapid.Bool().Draw(t, "sick says busy"), responseBytesMax: int(p("small responses", 60)),
 		finalized: rapid.Bool().Draw(t, "finalized"), localServer: rapid.IntRange(0, 3).Draw(t, "local server"),
 		blocking: rapid.SampledFrom([]float64{0, 0.5, 1}).Draw(t, "blocking"), spareServers: int(p("spares", 3)),
+		outstandingMax: rapid.SampledFrom([]int{0, 0, 1, 3, 20}).Draw(t, "outstanding"), diskFull: p("disk full", 0.05),
+		smallServer: int(p("small server", 2)), exactIndexes: rapid.Bool().Draw(t, "exact indexes"),
 	}
 }
 
 func TestReportedOutcomesMatchTheModelUnderRandomFaults(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		m := runWithFaults(rapid.Uint64().Draw(t, "seed"), drawFaults(t), rapid.IntRange(1, 600).Draw(t, "calls"))
+		m := newModel(rapid.Uint64().Draw(t, "seed"), drawFaults(t))
+		m.startCalls(rapid.IntRange(1, 600).Draw(t, "calls"))
+		if rapid.IntRange(0, 3).Draw(t, "end") == 3 {
+			m.close()
+			m.check(t)
+			return
+		}
+		m.finishCalls()
 		m.check(t)
 		require.LessOrEqual(t, len(m.core.sessions), 1, "unused sessions are closed")
 	})
@@ -121,6 +148,7 @@ func TestSessionCallsSucceedDespiteLostResponsesAndLeaderChanges(t *testing.T) {
 	for seed := range uint64(40) {
 		f := modelFaults{connectionLoss: 0.05, leaderChange: 0.1, busy: 0.05, responseLoss: 0.05, lateExecution: 0.1}
 		f.window, f.finalized, f.localServer, f.blocking = 4*(seed%2), true, int(seed%4), 0.9
+		f.exactIndexes = seed%3 == 0
 		m := runWithFaults(seed, f, 400)
 		m.check(t)
 		for _, k := range m.calls {

@@ -38,6 +38,7 @@ type model struct {
 	sessionsOpened             uint64
 	executed                   map[string]int    // by command
 	results                    map[string]string // by command
+	indexes                    map[string]uint64 // of each command's execution
 	mostSessions               int               // the most sessions that the client has had at a time
 	lostSeen                   bool              // Seen was below the index of a success
 	handovers                  int
@@ -65,6 +66,11 @@ type modelFaults struct {
 	window uint64
 	// the limit on a session's stored results; 0 means none
 	resultBytesMax int
+
+	outstandingMax int
+	diskFull       float64 // a leader refuses a proposal with an error that a retry would not fix
+	smallServer    int     // this server accepts only short requests; 0 if there is none
+	exactIndexes   bool    // servers answer a retry with the index of the execution, or mark their index as inexact
 
 	readAny     bool    // queries go to any server
 	oldServers  bool    // servers report no log index and support only two consistency levels
@@ -114,6 +120,7 @@ type modelCall struct {
 	handle      Handle
 	completions int
 	result      string
+	index       uint64
 	err         error
 
 	consistency  Consistency
@@ -145,9 +152,12 @@ func (h *eventHeap) Pop() any {
 func newModel(seed uint64, f modelFaults) *model {
 	m := &model{
 		random: rand.New(rand.NewPCG(seed, 1)), faults: f, sessionBytesMax: f.resultBytesMax, leader: 1, servers: 3, sessions: map[uint64]*modelSession{},
-		executed: map[string]int{}, results: map[string]string{}, conns: map[connID]*modelConn{},
+		executed: map[string]int{}, results: map[string]string{}, indexes: map[string]uint64{}, conns: map[connID]*modelConn{},
 	}
-	core, err := newCore(coreOptions{Addresses: []string{"s1", "s2", "s3"}, Seed: seed, Sessionless: f.sessionless, OutstandingBytesMax: f.outstandingBytesMax, ReadFrom: f.readFrom(), ResponseBytesMax: f.responseBytesMax})
+	core, err := newCore(coreOptions{
+		Addresses: []string{"s1", "s2", "s3"}, Seed: seed, Sessionless: f.sessionless, ReadFrom: f.readFrom(),
+		OutstandingMax: f.outstandingMax, OutstandingBytesMax: f.outstandingBytesMax, ResponseBytesMax: f.responseBytesMax,
+	})
 	if err != nil {
 		panic(err)
 	}
@@ -259,6 +269,7 @@ func (m *model) performActions() {
 		k := d.Tag.(*modelCall)
 		k.completions++
 		k.result, k.err, k.ended = string(d.Result), d.Err, m.now
+		k.index = d.Index
 		if k.op == OpQuery && d.Err == nil {
 			m.recordQueryIndex(k)
 		}
@@ -402,6 +413,17 @@ func (m *model) refuse(conn *modelConn, id uint32, err error) {
 	m.respond(conn, wire.AppendClientError(nil, id, err))
 }
 
+func (m *model) hello(server int) wire.ClientHello {
+	hello := wire.ClientHello{
+		Version: 1, Cluster: bytes.Repeat([]byte{7}, 16), Server: uint64(server), CommandBytesMax: 1000,
+		Indexes: !m.faults.oldServers, Feed: m.faults.exactIndexes,
+	}
+	if server == m.faults.smallServer {
+		hello.CommandBytesMax = 50
+	}
+	return m.announceSpares(hello)
+}
+
 func (m *model) serve(conn *modelConn, r wire.ClientRequest) {
 	if m.faults.onlyLeaderHosts && conn.server != m.leader && r.Method != wire.MethodHello && r.Method != wire.MethodPing {
 		m.refuse(conn, r.ID, wire.ErrNoGroup)
@@ -409,7 +431,7 @@ func (m *model) serve(conn *modelConn, r wire.ClientRequest) {
 	}
 	switch r.Method {
 	case wire.MethodHello:
-		raw, err := wire.AppendClientValue(nil, r.ID, m.announceSpares(wire.ClientHello{Version: 1, Cluster: bytes.Repeat([]byte{7}, 16), Server: uint64(conn.server), CommandBytesMax: 1000, Indexes: !m.faults.oldServers}))
+		raw, err := wire.AppendClientValue(nil, r.ID, m.hello(conn.server))
 		if err != nil {
 			panic(err)
 		}
@@ -439,6 +461,8 @@ func (m *model) serve(conn *modelConn, r wire.ClientRequest) {
 		m.refuse(conn, r.ID, &wire.NotLeaderError{Leader: raft.ServerID(m.leader), Address: fmt.Sprintf("s%d", m.leader)})
 	case m.leader != conn.server:
 		m.refuse(conn, r.ID, &wire.NotLeaderError{Leader: raft.ServerID(m.leader)})
+	case r.Method == wire.MethodPropose && m.faults.diskFull > 0 && m.chance(m.faults.diskFull):
+		m.refuse(conn, r.ID, wire.ErrDiskFull)
 	case r.Method != wire.MethodQuery && m.chance(m.faults.lateExecution):
 		// The leader steps down with the entry in its log. The client receives ErrUnknown, and the entry is executed
 		// much later or never.
@@ -536,13 +560,20 @@ func (m *model) apply(r wire.ClientRequest) []byte {
 		result = m.execute(string(r.Body))
 		s.results[r.Sequence] = result
 	}
-	return m.reply(r, m.log.add(m.now), result)
+	index := m.log.add(m.now)
+	if known && m.faults.exactIndexes && r.Indexed {
+		if !m.faults.finalized { // The session has only the result.
+			return wire.AppendClientInexact(nil, r.ID, index, []byte(result))
+		}
+		index = raft.Index(m.indexes[string(r.Body)])
+	}
+	return m.reply(r, index, result)
 }
 
 func (m *model) execute(command string) string {
 	m.executed[command]++
 	result := fmt.Sprintf("result %d of %s", len(m.executed), command)
-	m.results[command] = result
+	m.results[command], m.indexes[command] = result, uint64(m.log.index+1)
 	m.addTrace("execute %s", command)
 	return result
 }
