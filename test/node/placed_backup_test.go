@@ -3,9 +3,11 @@ package oarlock_test
 import (
 	"context"
 	"errors"
+	"math/rand/v2"
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -13,6 +15,7 @@ import (
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/internal/node/certs"
+	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
@@ -67,6 +70,64 @@ func TestPlacedBackupIsRestoredOnce(t *testing.T) {
 		require.FileExists(t, file+suffix)
 		c.requireOneHistory()
 		c.Stop(1)
+	}
+}
+
+// requireRefusedBackup starts server 1 on a placed backup, which must stay as it is, without a store beside it.
+func (c *listedCluster) requireRefusedBackup(content []byte) {
+	c.t.Helper()
+	file := placeBackup(c.t, c.Dir(1), content)
+	c.run(1)
+	c.awaitProblem(1, "restore.backup is not restored")
+	c.Stop(1)
+	kept, err := os.ReadFile(file)
+	require.NoError(c.t, err)
+	require.Equal(c.t, content, kept)
+	hasStore, err := datadir.Dir(c.Dir(1)).HasStore()
+	require.True(c.t, err == nil && !hasStore, "%v", err)
+}
+
+// Each round loses the disk, fails to restore in some way, and then returns to the newest or an older backup.
+func TestPlacedBackupsRestoreExactlyTheirStateAfterAnyFailedAttempt(t *testing.T) {
+	slowtest.Mark(t)
+	r, c := rand.New(rand.NewPCG(testcluster.Seed(t), 0)), newListedCluster(t, 1)
+	c.model = wordsModel().Named("words")
+	own := c.model
+	var backups [][]byte
+	var counts []int
+	for round := range 8 {
+		backups = append(backups, c.runAndBackUp(1))
+		counts = append(counts, c.count)
+		chosen := r.IntN(len(backups))
+		content := slices.Clone(backups[chosen])
+		c.loseDisks(1)
+		switch at := r.IntN(len(content)); round % 4 {
+		case 0:
+			c.requireRefusedBackup(content[:at*r.IntN(2)])
+		case 1:
+			content[at] ^= 1 << r.IntN(8)
+			c.requireRefusedBackup(content)
+		case 2:
+			c.model = wordsModel().Named("other")
+			c.requireRefusedBackup(content)
+			c.model = own
+		case 3: // The process has ended during the restore.
+			require.NoError(t, datadir.Dir(c.Dir(1)).BeginRestore(raft.StoreID{1}))
+		}
+		file := placeBackup(t, c.Dir(1), backups[chosen])
+		earlier := []string{file + ".done", file + ".done.2", file + ".done.3"}[:r.IntN(4)]
+		for _, path := range earlier {
+			require.NoError(t, os.WriteFile(path, []byte("earlier"), 0o600))
+		}
+		c.count = counts[chosen]
+		c.run(1)
+		c.requireOneHistory()
+		c.Stop(1)
+		require.NoFileExists(t, file)
+		for _, path := range earlier {
+			kept, err := os.ReadFile(path)
+			require.True(t, string(kept) == "earlier", "%s was replaced: %v", path, err)
+		}
 	}
 }
 
