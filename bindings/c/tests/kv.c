@@ -69,13 +69,35 @@ static oar_status scan_with(oar_status status) { return oar_kv_scan(NULL, 0, NUL
 
 /* ---- Random calls, compared with an array ---- */
 
-enum { KEYS = 8 };
-static const char *const keys[KEYS] = {"", "a", "aa", "ab", "b", "c", "\x80", "\xff\xff"}; /* in order */
-static const char *const values[] = {"", "x", "a longer value"};
+struct bytes {
+    const char *at; /* NULL for a missing value */
+    size_t len;
+};
+
+enum { KEYS = 11, NOISE_MAX = 100000 };
+static const struct bytes keys[KEYS] = { /* in order */
+    {"", 0}, {"\0", 1}, {"a", 1}, {"a\0", 2}, {"a\0b", 3}, {"aa", 2}, {"ab", 2}, {"b", 1}, {"c", 1}, {"\x80", 1}, {"\xff\xff", 2},
+};
+static char noise_bytes[NOISE_MAX];
 static struct model {
-    const char *values[KEYS];
+    struct bytes values[KEYS];
 } model, before_command;
 static unsigned seed;
+
+/* Most of these are short. Some exceed the buffers in which commands and results pass between C and Go. */
+static struct bytes random_bytes(unsigned *from) {
+    static const int limits[] = {1, 2, 4, 4, 20, 20, 20, 300, 1500, 1500, 6000, NOISE_MAX / 2};
+    size_t len = (size_t)(rand_r(from) % limits[rand_r(from) % 12]) * (size_t)(1 + rand_r(from) % 2);
+    return (struct bytes){noise_bytes + (size_t)rand_r(from) % (NOISE_MAX - len), len};
+}
+
+static bool equal(struct bytes want, const void *got, size_t len) { return len == want.len && (len == 0 || memcmp(want.at, got, len) == 0); }
+
+/* The library ends each copy with a zero. */
+static bool is_copy(struct bytes want, const void *got, size_t len) {
+    if (want.at == NULL) return got == NULL && len == 0;
+    return got != NULL && equal(want, got, len) && ((const char *)got)[len] == '\0';
+}
 
 struct expected_scan {
     struct model at_start;
@@ -86,58 +108,75 @@ struct expected_scan {
 static void random_call(bool writes, int depth);
 
 static void skip_missing(struct expected_scan *s) {
-    while (s->next < s->end && s->at_start.values[s->next] == NULL) s->next++;
+    while (s->next < s->end && s->at_start.values[s->next].at == NULL) s->next++;
 }
 
 static oar_status compare_visit(void *at, const void *key, size_t key_len, const void *value, size_t len) {
     struct expected_scan *s = at;
     random_call(s->writes, s->depth + 1);
     skip_missing(s);
-    CHECK(s->next < s->end && is(key, keys[s->next]) && is(value, s->at_start.values[s->next]));
-    CHECK(key_len == strlen(key) && len == strlen(value));
+    CHECK(s->next < s->end && is_copy(keys[s->next], key, key_len) && is_copy(s->at_start.values[s->next], value, len));
     s->next++;
     if (rand_r(&seed) % 6 != 0) return OAR_OK;
     s->end = s->next;
     return OAR_KV_STOP;
 }
 
+/* An empty argument may be NULL. */
+static const void *pointer_to(struct bytes b) { return b.len == 0 && rand_r(&seed) % 2 == 0 ? NULL : b.at; }
+
 static void random_call(bool writes, int depth) {
     int k = rand_r(&seed) % KEYS, to = rand_r(&seed) % KEYS, action = rand_r(&seed) % 5;
-    const char *before = get(keys[k]), *expected = model.values[k];
+    const struct bytes key = keys[k], expected = model.values[k];
+    const void *before;
+    size_t before_len;
+    OK(oar_kv_get(pointer_to(key), key.len, &before, &before_len));
     if (writes && rand_r(&seed) % 40 == 0) {
         model = before_command;
         OK(oar_kv_rollback());
     } else if (action < 2 && writes) {
-        model.values[k] = values[rand_r(&seed) % 3];
-        OK(put(keys[k], model.values[k]));
+        const struct bytes value = model.values[k] = random_bytes(&seed);
+        OK(oar_kv_put(key.at, key.len, pointer_to(value), value.len));
     } else if (action == 2 && writes) {
-        model.values[k] = NULL;
-        OK(oar_kv_delete(keys[k], strlen(keys[k])));
-    } else if (depth < 3) {
+        model.values[k] = (struct bytes){NULL, 0};
+        OK(oar_kv_delete(pointer_to(key), key.len));
+    } else if (depth < 2) {
         struct expected_scan s = {model, k, to == 0 ? KEYS : to, depth, writes};
-        OK(oar_kv_scan(keys[k], strlen(keys[k]), keys[to], strlen(keys[to]), compare_visit, &s));
+        OK(oar_kv_scan(key.at, key.len, pointer_to(keys[to]), keys[to].len, compare_visit, &s));
         skip_missing(&s);
         CHECK(s.next >= s.end);
     }
-    CHECK(expected == NULL ? before == NULL : is(before, expected));
+    CHECK(is_copy(expected, before, before_len));
     if (rand_r(&seed) % 2 == 0) OK(oar_kv_release(before));
 }
 
-static oar_status random_writes(void) {
+/* Makes random calls, and returns the command as its result. */
+static oar_status apply_at_random(void *unused, const oar_entry *entries, size_t count, oar_results *results) {
+    (void)unused;
+    CHECK(count == 1);
     before_command = model;
-    for (int i = 0; i < 20; i++) random_call(true, 0);
-    if (rand_r(&seed) % 4 != 0) return OAR_OK;
-    model = before_command;
-    return oar_kv_rollback();
+    for (int i = 0; i < 10; i++) random_call(true, 0);
+    if (rand_r(&seed) % 4 == 0) {
+        model = before_command;
+        OK(oar_kv_rollback());
+    }
+    return entries->command_len == 0 ? OAR_OK : oar_results_add(results, entries->command, entries->command_len);
 }
 
 /* These commands may share a transaction, in which a rollback must keep the writes of the earlier ones. */
-static void propose_several_at_once(void) {
-    oar_call *calls[5];
-    step = random_writes;
-    for (int i = 0; i < 5; i++) OK(oar_propose_start(server, NULL, NULL, 0, &calls[i]));
-    for (int i = 0; i < 5; i++) {
-        OK(oar_call_wait(calls[i], WAIT_MAX, NULL, NULL));
+static void propose_at_once(unsigned *from, int count) {
+    oar_call *calls[8];
+    struct bytes commands[8];
+    for (int i = 0; i < count; i++) {
+        commands[i] = random_bytes(from);
+        OK(oar_propose_start(server, NULL, commands[i].at, commands[i].len, &calls[i]));
+    }
+    for (int i = 0; i < count; i++) {
+        void *result;
+        size_t len;
+        OK(oar_call_wait(calls[i], WAIT_MAX, &result, &len));
+        CHECK(equal(commands[i], result, len));
+        oar_free(result);
         OK(oar_call_free(calls[i]));
     }
 }
@@ -147,16 +186,29 @@ static oar_status random_reads(void) {
     return OAR_OK;
 }
 
-static void random_calls_agree_with_an_array(void) {
-    seed = test_seed();
-    for (int round = 0; round < 90; round++) {
-        if (round % 30 == 0) restart(&stepping, NULL);
+static void lose_keys_after_a_snapshot(void) {
+    OK(oar_server_snapshot(server, 0, WAIT_MAX));
+    OK(oar_server_close(server));
+    CHECK(system("rm -r data/1/kv-state") == 0);
+}
+
+static void call_at_random(bool in_memory) {
+    unsigned own_seed = seed = test_seed(); /* The callbacks use `seed` on other threads. */
+    for (int i = 0; i < NOISE_MAX; i++) noise_bytes[i] = (char)(rand_r(&seed) % 3 * 100);
+    stepping.apply = apply_at_random;
+    config = cluster_config(1, in_memory);
+    restart(&stepping, NULL);
+    for (int round = 1; round < 90; round++) {
+        if (round == 60 && !in_memory) lose_keys_after_a_snapshot();
+        if (round % 30 == 0 && !in_memory) restart(&stepping, NULL);
         OK(in_query(random_reads));
-        OK(in_apply(random_writes));
-        if (round % 9 == 0) propose_several_at_once();
+        propose_at_once(&own_seed, round % 4 == 0 ? 8 : 1);
     }
     finish();
 }
+
+static void random_calls_agree_with_an_array(void) { call_at_random(false); }
+static void random_calls_in_memory_agree_with_an_array(void) { call_at_random(true); }
 
 /* ---- Misuse and failures ---- */
 
@@ -248,9 +300,7 @@ static void failed_command_stores_nothing(void) {
 }
 
 static void restore_from_snapshot(void) {
-    OK(oar_server_snapshot(server, 0, WAIT_MAX));
-    OK(oar_server_close(server));
-    CHECK(system("rm -r data/1/kv-state") == 0);
+    lose_keys_after_a_snapshot();
     restart(&stepping, NULL);
 }
 
@@ -607,6 +657,7 @@ static void new_log_never_adopts_former_keys(void) {
 
 const struct test kv_tests[] = {
     TEST(kv, random_calls_agree_with_an_array),
+    TEST(kv, random_calls_in_memory_agree_with_an_array),
     TEST(kv, misuse_gives_errors_and_changes_nothing),
     TEST(kv, failed_command_stores_nothing),
     TEST(kv, slow_extreme_sizes_survive_a_restore),

@@ -19,9 +19,11 @@ from collections.abc import Iterator
 from typing import Any, Optional, Union
 
 import pydantic
+import pytest
 from generated_classes import PLAIN, SCALARS, Access, Colour, Member, Record
 
 import oarlock
+from oarlock._tables import _records, _sections, _used_rows
 
 GENERATIONS = 4
 FIRST_SEEDS = 3  # Commands with a lower seed change only tables, so they can run before the first schema.
@@ -43,6 +45,12 @@ INDEXED = [*PLAIN, Colour, Access, datetime.date, datetime.datetime, uuid.UUID]
 CONTAINERS: dict[str, Any] = {"list": list, "tuple": tuple, "deque": collections.deque, "dict": dict, "OrderedDict": collections.OrderedDict}
 
 Tables = list[tuple[Member, list[type]]]  # Each table has the shape of its rows, and the classes in its keys.
+
+
+def choose_sizes(monkeypatch: pytest.MonkeyPatch, rng: random.Random) -> None:
+    """Gives each threshold of the tables a random value, which a few rows usually exceed. None may change a result."""
+    for module, name, least, bits in (_records, "PAGE_BYTES", 16, 11), (_sections, "FRAME_BYTES", 30, 14), (_used_rows, "LOOPS_PER_SWEEP", 1, 4):
+        monkeypatch.setattr(module, name, least + rng.randrange(1 << rng.randint(0, bits)))
 
 
 def random_tables(rng: random.Random) -> Tables:

@@ -17,14 +17,14 @@ from typing import Any, Optional
 
 import pytest
 from conftest import SEED
-from generated_tables import FIRST_SEEDS, GENERATIONS, Oracle, Program, random_tables
+from generated_tables import FIRST_SEEDS, GENERATIONS, Oracle, Program, choose_sizes, random_tables
 from one_replica import announce, snapshot_of
 from test_replicated_edits import SERVERS, SHOW, RealGroup
 
 import oarlock
 from oarlock._classes._changed_results import ChangedResults
 from oarlock._msgpack import pack, unpack
-from oarlock._tables import _records, _row_codec, _sections
+from oarlock._tables import _records, _row_codec
 from oarlock._tables._declarations import Declaration
 from oarlock._tables._indexes import Indexes
 from oarlock._tables._rows import Rows
@@ -212,8 +212,7 @@ class Series:
 
 
 def run_series(number: int, monkeypatch: pytest.MonkeyPatch, real: bool = False) -> None:
-    monkeypatch.setattr(_records, "PAGE_BYTES", [40, 300, 2048][number % 3])
-    monkeypatch.setattr(_sections, "FRAME_BYTES", [97, 1 << 20][number % 2])
+    choose_sizes(monkeypatch, random.Random(f"{SEED} {number}"))
     monkeypatch.setattr(ChangedResults, "warn_of_mistakes", lambda *_: None)  # Searching the generator would take half the time.
     series = Series(1000 * SEED + number, real)
     with contextlib.closing(series.group), warnings.catch_warnings(record=True) as caught:

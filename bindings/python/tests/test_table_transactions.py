@@ -11,6 +11,7 @@ import copy
 import dataclasses
 import datetime
 import enum
+import io
 import itertools
 import math
 import random
@@ -23,13 +24,12 @@ from typing import Any, Optional
 import pydantic
 import pytest
 from conftest import SEED, TIMEOUT
-from generated_tables import order_of
+from generated_tables import choose_sizes, order_of
 from one_replica import OneReplica, snapshot_of
 
 import oarlock
 from oarlock import Table
 from oarlock._classes._changed_results import ChangedResults
-from oarlock._tables import _records, _used_rows
 from oarlock.testing import simulate_calls
 
 Colour = enum.Enum("Colour", "RED GREEN BLUE")
@@ -37,7 +37,7 @@ Level = enum.IntEnum("Level", {"LOW": 1, "HIGH": 300, "NONE": -1})
 Key = tuple[datetime.date, bool, str]
 ZONES = [None, *(datetime.timezone(datetime.timedelta(hours=hours)) for hours in (0, 5, -3))]
 TEXTS = ["", "a", "a\0", "ab", "\ud800", "\U0010ffff"]
-KEY_PARTS: Any = [datetime.date.min, datetime.date.fromordinal(0xF5F6), datetime.date.fromordinal(0x1FFFF), datetime.date.max], [False, True], TEXTS
+KEY_PARTS: Any = [datetime.date.min, datetime.date.fromordinal(0xF5F6), datetime.date.fromordinal(0x1FFFF), datetime.date.max], [False, True], [*TEXTS, "a" * 200]
 KEYS = list(itertools.product(*KEY_PARTS))
 VALUES: dict[str, list[Any]] = {
     "name": TEXTS, "n": [None, 0, -1, 0xF5, 0xF6, 255, 256, 2**1000 - 1, 2**1000, -(2**1000), 2**1100, -(2**1100), -(2**1101)],
@@ -112,13 +112,23 @@ class RandomCommand:
                     raise
         return ascii(self.seen)
 
-    def _loop(self, depth: int) -> None:
+    def look(self) -> str:
+        """Only reads, as a query does."""
+        rows = self.state.rows
+        for key in self.rng.sample(KEYS, 6):
+            self.seen.append((len(rows), key in rows, rows.get(key), list(self._range())))
+        return ascii(self.seen)
+
+    def _range(self) -> Any:
         rng = self.rng
         by = rng.choice([None, *INDEXES])
         parts = [*(VALUES[name] for name in by), KEYS] if by else KEY_PARTS
         start, stop, prefix = (tuple(map(rng.choice, parts[: rng.randrange(len(parts) + 1)])) if rng.random() < 0.3 else None for _ in range(3))
-        found = self.state.rows.range(start, stop, prefix=prefix or (), reverse=rng.random() < 0.5, by=by)
-        for key, row in itertools.islice(found, 3 if depth else rng.choice([1, 4, 60])):
+        return self.state.rows.range(start, stop, prefix=prefix or (), reverse=rng.random() < 0.5, by=by)
+
+    def _loop(self, depth: int) -> None:
+        rng = self.rng
+        for key, row in itertools.islice(self._range(), 3 if depth else rng.choice([1, 4, 60])):
             self.seen.append((key, row.name, row.n, row.colour, row.level, row.score))
             if rng.random() < 0.4:
                 self._step(key if rng.random() < 0.6 else rng.choice(KEYS), depth + 1)
@@ -156,7 +166,7 @@ class RandomCommand:
         elif choice < 52 and self.held:
             self._change(rng.choice(self.held))
         elif choice < 58:
-            self.seen.append(rows.pop(key, None) is None)
+            self.seen.append((rows.pop(key, None) is None, len(rows)))
         elif choice < 63 and key in rows:
             rows[(*key[:2], "x" * 5000) if self.misfits and rng.random() < 0.1 else rng.choice(KEYS)] = rows.pop(key)
         elif choice < 84 and depth < 2:
@@ -202,6 +212,10 @@ def program(atomic: bool, indexes: list[Any]) -> Any:
         def show(self) -> str:
             return show(self)
 
+        @oarlock.query
+        def look(self, seed: int) -> str:
+            return RandomCommand(self, seed, False).look()
+
     return State
 
 
@@ -231,6 +245,12 @@ def outcome(target: Any, seed: int, misfits: bool) -> str:
         return "failed" if isinstance(error, LookupError) else "refused"
 
 
+def fail_to_restore(replica: oarlock.Replica, snapshot: bytes, rng: random.Random) -> None:
+    at = rng.randrange(len(snapshot))
+    damaged = rng.choice([snapshot[:at], snapshot[:at] + bytes([snapshot[at] ^ 1 << rng.randrange(8)]) + snapshot[at + 1 :], snapshot + b"\0"])
+    pytest.raises(ValueError, replica.restore, io.BytesIO(damaged))
+
+
 @pytest.fixture(autouse=True)
 def without_warnings(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Neither the undo nor an index may look like a held row."""
@@ -243,22 +263,22 @@ def without_warnings(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 @pytest.mark.seeded
 @pytest.mark.parametrize("is_atomic", [False, True])
-@pytest.mark.parametrize("page_bytes, loops_per_sweep", [(60, 1), (300, 3), (2048, 64)])
-def test_replicas_with_and_without_indexes_and_a_plain_object_equal_dicts(
-    is_atomic: bool, page_bytes: int, loops_per_sweep: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(_records, "PAGE_BYTES", page_bytes)
-    monkeypatch.setattr(_used_rows, "LOOPS_PER_SWEEP", loops_per_sweep)
-    rng, expected, outcomes = random.Random(f"{SEED} {page_bytes}"), Expected(is_atomic), collections.Counter[str]()
+@pytest.mark.parametrize("number", range(4))
+def test_replicas_with_and_without_indexes_and_a_plain_object_equal_dicts(is_atomic: bool, number: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    rng, expected, outcomes = random.Random(f"{SEED} {number} {is_atomic}"), Expected(is_atomic), collections.Counter[str]()
+    choose_sizes(monkeypatch, rng)
     clients = [OneReplica(program(is_atomic, indexes)) for indexes in (INDEXES, INDEXES[1:3], [])]
     plain = clients[1].kind()
     with contextlib.ExitStack() as stack:
         served = [stack.enter_context(client.connect()) for client in clients]
-        for step in range(300 if SEED else 30):
+        for step in range(300 if SEED else 60):
             seed, before = rng.randrange(1 << 30), snapshot_of(clients[0].replica)
             wanted = outcome(expected, seed, is_atomic)
             outcomes[wanted] += 1
             assert [outcome(target, seed, is_atomic) for target in (*served, plain)] == [wanted] * 4
+            if rng.random() < 0.2:
+                fail_to_restore(rng.choice(clients).replica, before, rng)
+            assert {target.look(seed) for target in (*served, plain)} == {RandomCommand(expected.state, seed, False).look()}
             assert served[0].show() == (served[1], served[2], plain)[step % 3].show() == show(expected.state)
             assert len({(snapshot_of(client.replica), client.replica.state_hash()) for client in clients}) == 1
             if is_atomic and wanted in ("failed", "refused"):
