@@ -21,7 +21,7 @@
 ##               python-bugs bindings soak fuzz race
 ## make sim      simulate RUNS (1000) clusters, starting at seed FROM (random)
 ## make torture  test each log with disk faults: RUNS (2000) histories, starting at FROM
-## make mutants  check that the simulator finds each known bug; ONLY=pattern selects bugs
+## make mutants  check that the tests find each known bug; ONLY=pattern selects, FROM=n uses new seeds
 ## make bench    compare with etcd and other libraries (35 min); rewrites docs/reference/performance.md
 ##               ONLY='writes reads' or bench-bindings selects tables; bench-micro runs Go's benchmarks
 ## docs/dev/testing.md and docs/dev/world.md describe the tests and their variables.
@@ -131,8 +131,10 @@ torture: tools
 	$(TESTED_GO) test ./persistentlog/pebblelog ./persistentlog/seglog $(FRESH) -run TestRandomFaultsCauseNoSilentDataLoss -tortures=$(RUNS) -seed=$(FROM)
 	$(TESTED_GO) test ./internal/node $(FRESH) -run TestSnapshotsOnDemandSurvivePowerCuts -powercuts=$$(($(RUNS) / 10)) -powercuts.seed=$(FROM)
 
+# `go run` would not pass a signal on to the command.
 mutants: tools
-	$(TESTED_GO) run ./sim/mutants -go="$(GO)" -only="$(ONLY)" $(if $(RUNS),-runs=$(RUNS))
+	@GO="$(GO)" && . scripts/flags.sh && "$$GO" build -o build/known-bugs ./sim/mutants && \
+		exec build/known-bugs -go="$$GO" -overlay="$$overlay" -only="$(ONLY)" $(RUNS:%=-runs=%) $(FROM:%=-from=%) $(SAMPLE:%=-sample=%)
 
 bench: lib
 	@sh scripts/python.sh venv

@@ -27,7 +27,7 @@ base=$(since)
 }
 changed=$({ git diff --name-only "$base" && git ls-files --others --exclude-standard; } | sort -u)
 # The known bugs in sim/mutants are patches, which must still apply after the code has changed.
-grep -h '^--- ' sim/mutants/bugs/*.patch | cut -c 5- | grep -q -x -F "$changed" && changed="$changed
+grep -h '^--- ' sim/mutants/*/*.patch | cut -c 5- | grep -q -x -F "$changed" && changed="$changed
 sim/mutants/bugs"
 
 # affected lists the tested packages that have a changed file, and those whose code or tests depend on one of them. A file in a folder

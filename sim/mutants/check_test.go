@@ -13,7 +13,10 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"path"
 	"path/filepath"
+	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -22,14 +25,20 @@ import (
 // listedPackage is the output of go list for one package.
 type listedPackage struct {
 	ImportPath, Dir, Export string
-	GoFiles                 []string
+	GoFiles, CgoFiles       []string
 }
 
-// listPackages compiles the dependencies of the simulators, usually from the cache, and returns them by directory and by
-// import path.
-func listPackages(t *testing.T, root string) (byDir, byPath map[string]listedPackage) {
-	c := exec.Command("go", "list", "-deps", "-export", "-json=ImportPath,Dir,Export,GoFiles", "./"+groupsSimulator, "./"+shardsSimulator,
-		"./archive", "./monitor", "./cmd/oarlock")
+// listPackages compiles the packages that bugs change and their dependencies, usually from the cache, and returns them
+// by directory and by import path.
+func listPackages(t *testing.T, root string, bugs []bug) (byDir, byPath map[string]listedPackage) {
+	c := exec.Command("go", "list", "-deps", "-export", "-json=ImportPath,Dir,Export,GoFiles,CgoFiles")
+	for _, b := range bugs {
+		for _, e := range b.edits {
+			if path.Ext(e.file) == ".go" {
+				c.Args = append(c.Args, "./"+path.Dir(e.file))
+			}
+		}
+	}
 	c.Dir, c.Stderr = root, os.Stderr
 	out, err := c.Output()
 	require.NoError(t, err)
@@ -67,7 +76,7 @@ func typeCheck(root string, p listedPackage, byPath map[string]listedPackage, ch
 	}
 	lookup := func(path string) (io.ReadCloser, error) {
 		if byPath[path].Export == "" {
-			return nil, fmt.Errorf("%s is not among what package sim is made of", path)
+			return nil, fmt.Errorf("%s is not a dependency of a package that a bug changes", path)
 		}
 		return os.Open(byPath[path].Export)
 	}
@@ -79,18 +88,13 @@ func typeCheck(root string, p listedPackage, byPath map[string]listedPackage, ch
 func TestEveryBugStillAppliesAndCompiles(t *testing.T) {
 	root, err := moduleRoot("go")
 	require.NoError(t, err)
-	bugs, err := readBugs(filepath.Join(root, bugsDir))
+	bugs, err := readBugs(root, simulatorBugs, testBugs, editsBugs, worldBugs)
 	require.NoError(t, err)
-	require.GreaterOrEqual(t, len(bugs), 45)
-	for _, dir := range []string{worldBugsDir, editsBugsDir} {
-		more, err := readBugs(filepath.Join(root, dir))
-		require.NoError(t, err)
-		bugs = append(bugs, more...)
-	}
+	require.GreaterOrEqual(t, len(inFolders(bugs, simulatorBugs)), 45)
 	var byDir, byPath map[string]listedPackage
 	short := testing.Short()
 	if !short { // Listing the packages compiles them.
-		byDir, byPath = listPackages(t, root)
+		byDir, byPath = listPackages(t, root, bugs)
 	}
 	for i := range bugs {
 		b := &bugs[i]
@@ -101,10 +105,37 @@ func TestEveryBugStillAppliesAndCompiles(t *testing.T) {
 				return
 			}
 			for file := range changed {
+				if path.Ext(file) != ".go" {
+					continue
+				}
 				p, ok := byDir[filepath.Join(root, filepath.Dir(filepath.FromSlash(file)))]
-				require.True(t, ok, "%s is in no package that package sim is made of", file)
-				require.NoError(t, typeCheck(root, p, byPath, changed))
+				require.True(t, ok, "%s is in no package", file)
+				if len(p.CgoFiles) == 0 { // Only cgo knows the types of the others.
+					require.NoError(t, typeCheck(root, p, byPath, changed))
+				}
 			}
 		})
 	}
+}
+
+func TestEveryBugOfAnOrdinaryTestNamesOne(t *testing.T) {
+	bugs, err := readBugs("../..", testBugs, editsBugs)
+	require.NoError(t, err)
+	for _, b := range bugs {
+		_, err := parseTest("go", b.finder)
+		require.NoError(t, err, b.name)
+	}
+}
+
+func TestRememberedSeedsAreSortedAndBelongToBugs(t *testing.T) {
+	bugs, err := readBugs("../..", simulatorBugs)
+	require.NoError(t, err)
+	seeds, err := readSeeds(filepath.Join("../..", seedsFile))
+	require.NoError(t, err)
+	for name := range seeds.byBug {
+		require.True(t, slices.ContainsFunc(bugs, func(b bug) bool { return b.name == name }), "rename or delete %s in %s", name, seedsFile)
+	}
+	text, err := os.ReadFile(seeds.file)
+	require.NoError(t, err)
+	require.True(t, slices.IsSorted(slices.Collect(strings.Lines(string(text)))), "%s is not sorted", seedsFile)
 }

@@ -4,17 +4,17 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 )
 
 // bug is a known bug: its description, and the edits that insert it into the code.
 type bug struct {
 	name   string // the name of the patch file, without the suffix
+	folder string // the folder of that file, in mutantsDir
 	title  string // one sentence that describes the bug
 	source string // the scenario or rule that the bug represents
-	moves  string // for a bug of test/world: the moves that find it, separated by commas
-	rule   string // for a bug of test/world: the rule that it breaks
+	finder string // the test that finds the bug, or the moves of test/world; empty for a bug of the simulators
+	rule   string // a text in the failure of that test, or the rule of test/world that the bug breaks
 	edits  []edit
 }
 
@@ -40,34 +40,42 @@ type edit struct {
 
 const bugSuffix = ".patch"
 
-// readBugs reads all bugs in a directory, sorted by name.
-func readBugs(dir string) ([]bug, error) {
-	files, err := filepath.Glob(filepath.Join(dir, "*"+bugSuffix))
-	if err != nil {
-		return nil, err
-	}
-	slices.Sort(files)
+// readBugs reads all bugs in some folders of mutantsDir. Those of each folder are sorted by name.
+func readBugs(root string, folders ...string) ([]bug, error) {
 	var bugs []bug
-	for _, file := range files {
-		text, err := os.ReadFile(file)
+	for _, folder := range folders {
+		dir := filepath.Join(root, mutantsDir, folder)
+		entries, err := os.ReadDir(dir)
 		if err != nil {
 			return nil, err
 		}
-		b, err := parseBug(strings.TrimSuffix(filepath.Base(file), bugSuffix), string(text))
-		if err != nil {
-			return nil, fmt.Errorf("%s: %w", file, err)
+		for _, entry := range entries {
+			name, isPatch := strings.CutSuffix(entry.Name(), bugSuffix)
+			if !isPatch {
+				continue
+			}
+			file := filepath.Join(dir, entry.Name())
+			text, err := os.ReadFile(file)
+			if err != nil {
+				return nil, err
+			}
+			b, err := parseBug(name, string(text))
+			if err != nil {
+				return nil, fmt.Errorf("%s: %w", file, err)
+			}
+			if folder != simulatorBugs && b.rule == "" {
+				return nil, fmt.Errorf("%s needs the line %q", file, finderMark+"TEST: TEXT OF THE FAILURE")
+			}
+			b.folder = folder
+			bugs = append(bugs, b)
 		}
-		bugs = append(bugs, b)
-	}
-	if len(bugs) == 0 {
-		return nil, fmt.Errorf("%s contains no bug patches", dir)
 	}
 	return bugs, nil
 }
 
 const (
 	sourceMark = "Stands for: "
-	finderMark = "Found by: " // followed by "MOVES: RULE"
+	finderMark = "Found by: " // followed by "FINDER: RULE"
 	fileMark   = "--- "
 	editMark   = "@@"
 )
@@ -83,7 +91,7 @@ func parseBug(name, text string) (bug, error) {
 		if source, ok := strings.CutPrefix(line, sourceMark); ok {
 			b.source = source
 		} else if finder, ok := strings.CutPrefix(line, finderMark); ok {
-			b.moves, b.rule, _ = strings.Cut(finder, ": ")
+			b.finder, b.rule, _ = strings.Cut(finder, ": ")
 		} else if b.title == "" {
 			b.title = line
 		}

@@ -27,7 +27,7 @@ Because it is.
 func TestParseBugReadsTitleSourceAndEdits(t *testing.T) {
 	b, err := parseBug("name", oneBug)
 	require.NoError(t, err)
-	require.Equal(t, bug{name: "name", title: "The second line is wrong.", source: "a test", moves: "grow,shrink", rule: "ledger", edits: []edit{
+	require.Equal(t, bug{name: "name", title: "The second line is wrong.", source: "a test", finder: "grow,shrink", rule: "ledger", edits: []edit{
 		{"dir/file.go", "one\ntwo\n\nthree\n", "one\nzwei\n\nthree\n"},
 		{"dir/file.go", "five\n", ""},
 	}}, b)
@@ -62,19 +62,4 @@ func TestEditAppliesOnlyIfItsLinesOccurExactlyOnce(t *testing.T) {
 			require.Equal(t, map[string]string{"dir/file.go": c.want}, changed)
 		})
 	}
-}
-
-func TestFailedSearchCountsAsTheWorstResult(t *testing.T) {
-	h := newSearch(options{starts: 5}, builder{}, []bug{{name: "a"}})
-	s := h.targets[0]
-	for k, n := range []uint64{7, 0, 3, 5, 0} {
-		if n > 0 {
-			s.detections[k] = &detection{Seed: h.firstSeed(k) + n - 1, Check: k % 3, Name: "panic"}
-		}
-	}
-	require.Equal(t, []uint64{7, 0, 3, 5, 0}, s.seedsNeeded(h))
-	median, worst := medianAndWorst(s.seedsNeeded(h))
-	require.Equal(t, []uint64{7, 0}, []uint64{median, worst})
-	require.False(t, s.foundFromAllStarts())
-	require.Equal(t, "panic, check 2", s.formatRules())
 }

@@ -1,93 +1,60 @@
 package main
 
 import (
-	"cmp"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
-	"strconv"
-	"strings"
-	"text/tabwriter"
+	"sync"
 	"time"
 )
 
-// seedsNeeded returns the number of seeds that each search needed to find the bug, or zero if that search failed.
-func (s *target) seedsNeeded(h *search) (list []uint64) {
-	for k, f := range s.detections {
-		n := uint64(0)
-		if f != nil {
-			n = f.Seed - h.firstSeed(k) + 1
-		}
-		list = append(list, n)
+// report prints each result at once, and collects the verdict. Several goroutines may use it.
+type report struct {
+	out   io.Writer
+	began time.Time
+	total int // the number of bugs to find
+
+	mu    sync.Mutex
+	found int
+	errs  []error
+}
+
+func (r *report) printf(format string, args ...any) {
+	//nolint:errcheck // A failed write to the terminal cannot be reported.
+	fmt.Fprintf(r.out, "%8v  %s\n", time.Since(r.began).Round(time.Second), fmt.Sprintf(format, args...))
+}
+
+// note prints a line of progress.
+func (r *report) note(format string, args ...any) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.printf(format, args...)
+}
+
+// pass records that a bug was found, and that its control has passed.
+func (r *report) pass(b *bug, how string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.found++
+	r.printf("%3d of %d  %-48s %s", r.found, r.total, b.name, how)
+}
+
+// fail makes the run fail. An error that many bugs share, such as that of a build, is printed once.
+func (r *report) fail(err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !slices.ContainsFunc(r.errs, func(known error) bool { return errors.Is(known, err) }) {
+		r.errs = append(r.errs, err)
+		r.printf("FAILED: %v", err)
 	}
-	return list
 }
 
-// medianAndWorst returns the median and the maximum of the counts. Zero, which marks a failed search, counts as the
-// largest value.
-func medianAndWorst(list []uint64) (median, worst uint64) {
-	sorted := slices.Clone(list)
-	// The subtraction wraps around, so zero sorts last.
-	slices.SortFunc(sorted, func(a, b uint64) int { return cmp.Compare(a-1, b-1) })
-	return sorted[len(sorted)/2], sorted[len(sorted)-1]
-}
-
-func (s *target) formatSeedsNeeded(h *search) string {
-	var words []string
-	for _, n := range s.seedsNeeded(h) {
-		words = append(words, formatCount(n))
+// finish prints the summary. It returns nil only if all bugs were found, and nothing has failed.
+func (r *report) finish() error {
+	r.note("%d of %d bugs were found, each by a seed or a test that passes without the bug", r.found, r.total)
+	if r.found < r.total {
+		r.errs = append(r.errs, fmt.Errorf("%d of %d bugs were not found", r.total-r.found, r.total))
 	}
-	return strings.Join(words, " ")
-}
-
-func formatCount(n uint64) string {
-	if n == 0 {
-		return "-"
-	}
-	return strconv.FormatUint(n, 10)
-}
-
-// formatRules lists the rules that detected the bug, the most frequent first.
-func (s *target) formatRules() string {
-	count := map[string]int{}
-	var names []string
-	for _, f := range s.detections {
-		if f == nil {
-			continue
-		}
-		name := f.Name
-		if f.Check != 0 {
-			name = "check " + strconv.Itoa(f.Check)
-		}
-		count[name]++
-		if count[name] == 1 {
-			names = append(names, name)
-		}
-	}
-	slices.SortStableFunc(names, func(a, b string) int { return count[b] - count[a] })
-	return strings.Join(names, ", ")
-}
-
-// printReport writes the results as a table for a terminal.
-func (h *search) printReport(w io.Writer) {
-	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(t, "\nbug\tfound by\tmedian\tworst\tfrom each start")
-	for _, s := range h.sortedByDifficulty() {
-		median, worst := medianAndWorst(s.seedsNeeded(h))
-		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\n", s.name, s.formatRules(), formatCount(median), formatCount(worst), s.formatSeedsNeeded(h))
-	}
-	t.Flush() //nolint:errcheck // A failed write to the terminal cannot be reported.
-	fmt.Fprintf(w, "\n%d of %d bugs were found from all %d starts, in %d seeds and %v; %s\n",
-		h.found, len(h.targets), h.options.starts, h.seedsRun.Load(), time.Since(h.began).Round(time.Second), h.baselineResult)
-}
-
-// sortedByDifficulty returns the bugs sorted by the number of seeds needed, the hardest last.
-func (h *search) sortedByDifficulty() []*target {
-	list := slices.Clone(h.targets)
-	slices.SortStableFunc(list, func(a, b *target) int {
-		am, aw := medianAndWorst(a.seedsNeeded(h))
-		bm, bw := medianAndWorst(b.seedsNeeded(h))
-		return cmp.Or(cmp.Compare(am-1, bm-1), cmp.Compare(aw-1, bw-1))
-	})
-	return list
+	return errors.Join(r.errs...)
 }

@@ -8,8 +8,6 @@ import (
 	"regexp"
 )
 
-const worldBugsDir = "sim/mutants/world"
-
 // searchInWorld builds test/world with each bug, and lets it try new seeds with the bug's moves until one fails. Only a
 // failure of the bug's rule counts.
 func searchInWorld(o options, b builder, bugs []bug) (all error) {
@@ -19,7 +17,7 @@ func searchInWorld(o options, b builder, bugs []bug) (all error) {
 			return err
 		}
 		c := exec.Command("sh", "scripts/world.sh")
-		c.Dir, c.Env = b.root, append(os.Environ(), "GO="+o.goTool, "BUG_OVERLAY="+overlay, "LONG="+o.world.String(), "ONLY="+bugs[i].moves)
+		c.Dir, c.Env = b.root, append(os.Environ(), "GO="+o.goTool, "BUG_OVERLAY="+overlay, "LONG="+o.world.String(), "ONLY="+bugs[i].finder)
 		out, err := c.CombinedOutput()
 		expected := regexp.MustCompile(`(?m)^seed \d+ FAILED: [^:]*: ` + regexp.QuoteMeta(bugs[i].rule) + `: .*`)
 		switch found := expected.Find(out); {
