@@ -107,7 +107,7 @@ func (d *deployment) prepareOarlock(with setup, changes ...func(*config.Config))
 			change(c)
 		}
 		if d.job.Disk {
-			withTables.selectDisk(c)
+			selectDisk(c)
 		}
 		if with.leases {
 			c.Timing.ClockDriftPPM = 200

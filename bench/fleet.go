@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"math/rand/v2"
 	"net/netip"
 	"os/signal"
@@ -14,7 +13,6 @@ import (
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/client"
-	"github.com/oarlock/oarlock/config"
 )
 
 // The fleet is an application with many records. Its second release adds the field Place to each record, as
@@ -51,17 +49,10 @@ func (s *fleet[D]) get(key string) D    { return s.Devices[key] }
 func (s *fleet[D]) put(key string, d D) { s.Devices[key] = d }
 func (s *fleet[D]) size() int           { return len(s.Devices) }
 
-// withTables is set by fleet_table.go. The compared release has no tables, and is built without that file.
-var withTables struct {
-	newMachine func(upgraded bool) oarlock.StateMachine
-	selectDisk func(*config.Config)
-	attachDisk func(machine oarlock.StateMachine, dir string) (io.Closer, error)
-}
-
 var (
 	goMap    = system{name: "map", title: "Go map", start: fleetServers("map")}
-	goTable  = system{name: "table", title: "Go table", start: fleetServers("table"), unreleased: true}
-	goDisk   = system{name: "disk", title: "Go table on disk", start: fleetServers("disk"), unreleased: true}
+	goTable  = system{name: "table", title: "Go table", start: fleetServers("table")}
+	goDisk   = system{name: "disk", title: "Go table on disk", start: fleetServers("disk")}
 	goFleets = []system{goMap, goTable, goDisk}
 )
 
@@ -127,7 +118,7 @@ func secondRelease[S devices[placedDevice]](empty S) *oarlock.Model[S, renameAt,
 func (j job) newFleet() oarlock.StateMachine {
 	switch {
 	case j.Table:
-		return withTables.newMachine(j.Upgraded)
+		return newTableFleet(j.Upgraded)
 	case j.Upgraded:
 		return secondFleet.New()
 	}

@@ -20,20 +20,21 @@ func (s *tableFleet[D]) get(key string) D {
 	return d
 }
 
-func init() {
-	withTables.newMachine = func(upgraded bool) oarlock.StateMachine {
-		if upgraded {
-			return secondRelease(&tableFleet[placedDevice]{}).New()
-		}
-		model, _, _ := firstRelease(&tableFleet[device]{})
-		return model.New()
+func newTableFleet(upgraded bool) oarlock.StateMachine {
+	if upgraded {
+		return secondRelease(&tableFleet[placedDevice]{}).New()
 	}
-	withTables.selectDisk = func(c *config.Config) { c.TableStorage = config.KVDisk }
-	withTables.attachDisk = func(machine oarlock.StateMachine, dir string) (io.Closer, error) {
-		store, database, err := diskrows.Open(dir, diskrows.Options{})
-		if err == nil {
-			machine.(rows.Holder).SetRowStore(store)
-		}
-		return database, err
+	model, _, _ := firstRelease(&tableFleet[device]{})
+	return model.New()
+}
+
+func selectDisk(c *config.Config) { c.TableStorage = config.KVDisk }
+
+// attachDisk puts the rows of a machine that has no server into a database in dir.
+func attachDisk(machine oarlock.StateMachine, dir string) (io.Closer, error) {
+	store, database, err := diskrows.Open(dir, diskrows.Options{})
+	if err == nil {
+		machine.(rows.Holder).SetRowStore(store)
 	}
+	return database, err
 }

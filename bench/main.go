@@ -157,7 +157,7 @@ func (b *bench) narrow(t table) (_ table, err error) {
 	if t.systems, err = choose("system", t.systems, b.systems); err != nil || t.once != nil {
 		return t, err
 	}
-	if b.before != nil && (!b.release || !t.systems[0].unreleased) {
+	if b.before != nil {
 		if b.systems == nil {
 			t.systems = t.systems[:1]
 		}

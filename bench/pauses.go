@@ -40,7 +40,7 @@ var (
 	largeStateRows = []string{"snapshot", "check", "rollout"}
 
 	pythonDict   = system{name: "dict", title: "Python dict"}
-	pythonTable  = system{name: "pytable", title: "Python table", unreleased: true}
+	pythonTable  = system{name: "pytable", title: "Python table"}
 	pauseSystems = []system{
 		{name: "store", title: "key-value store"}, {name: "etcd", title: "etcd"}, goMap, goTable, goDisk, pythonDict, pythonTable,
 	}
@@ -81,7 +81,7 @@ type pauses struct {
 
 func measurePauses(t *trial, from *checkout) (cells [][]string, failures error) {
 	rows, rowErr := choose("row", pauseRows, t.rows)
-	systems, err := t.chooseSystems(pauseSystems, from)
+	systems, err := choose("system", pauseSystems, t.systems)
 	if err = cmp.Or(rowErr, err); err != nil {
 		return nil, err
 	}

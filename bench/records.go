@@ -36,7 +36,7 @@ type recordsCost struct {
 
 // measureRecords times each form of the fleet at three sizes, without a server.
 func measureRecords(t *trial, from *checkout) ([][]string, error) {
-	systems, err := t.chooseSystems(goFleets, from)
+	systems, err := choose("system", goFleets, t.systems)
 	if err != nil {
 		return nil, err
 	}
@@ -137,7 +137,7 @@ func (j job) withMachine(work func(fleetMachine) error) error {
 	if err != nil {
 		return err
 	}
-	database, err := withTables.attachDisk(m, dir)
+	database, err := attachDisk(m, dir)
 	if err != nil {
 		return err
 	}

@@ -7,23 +7,16 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
-	"slices"
 )
 
 // The flag -release compares with this release. internal/compat/releases.txt has its commit.
 const (
-	releaseVersion = "0.7.0"
-	releaseCommit  = "3362cf49"
+	releaseVersion = "0.8.0"
+	releaseCommit  = "c6d496dc"
 )
 
 func (b *bench) releaseCheckout() *checkout {
 	return &checkout{root: filepath.Join(b.own.root, "build/bench", releaseVersion+"-"+runtime.Version())}
-}
-
-// chooseSystems applies -systems, and leaves out those that a checkout lacks.
-func (b *bench) chooseSystems(all []system, from *checkout) ([]system, error) {
-	chosen, err := choose("system", all, b.systems)
-	return slices.DeleteFunc(chosen, func(s system) bool { return s.unreleased && b.release && from == b.before }), err
 }
 
 // pairedSites returns the builds of a table that lets them take turns by itself.
@@ -49,10 +42,7 @@ func (b *bench) prepareRelease(root string) error {
 	if err := os.RemoveAll(workers); err != nil {
 		return err
 	}
-	if err := os.CopyFS(workers, os.DirFS(filepath.Join(b.own.root, "bench"))); err != nil {
-		return err
-	}
-	return os.Remove(filepath.Join(workers, "fleet_table.go"))
+	return os.CopyFS(workers, os.DirFS(filepath.Join(b.own.root, "bench")))
 }
 
 // installRelease extracts the release from the repository's history, and builds its C library.

@@ -51,7 +51,6 @@ type system struct {
 	start       starter
 	from        *checkout // nil selects this checkout
 	ratioOnly   bool      // it has no column, because another table has its figure
-	unreleased  bool      // the compared release lacks it
 }
 
 // ratio is a column that divides one system by the best of some others.
@@ -170,7 +169,7 @@ var tables = []table{
 	{
 		name: "disk", unit: "writes a second", showsCPU: true,
 		rows:    []row{inFlight.lasting(15 * time.Second)},
-		systems: []system{{name: "c", title: "C", start: cOnDisk, unreleased: true}, {name: "go", title: "`pebblestate`", start: embedded("pebblestate")}},
+		systems: []system{{name: "c", title: "C", start: cOnDisk}, {name: "go", title: "`pebblestate`", start: embedded("pebblestate")}},
 		ratios:  []ratio{{title: "÷ `pebblestate`", of: "c", to: []string{"go"}}},
 	},
 	{
