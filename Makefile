@@ -22,7 +22,7 @@
 ## make sim      simulate RUNS (1000) clusters, starting at seed FROM (random)
 ## make torture  test each log with disk faults: RUNS (2000) histories, starting at FROM
 ## make mutants  check that the tests find each known bug; ONLY=pattern selects, FROM=n uses new seeds
-## make bench    compare with etcd and other libraries (35 min); rewrites docs/reference/performance.md
+## make bench    compare with etcd and other libraries (45 min); rewrites docs/reference/performance.md
 ##               ONLY='writes reads' or bench-bindings selects tables; bench-micro runs Go's benchmarks
 ## docs/dev/testing.md and docs/dev/world.md describe the tests and their variables.
 

@@ -35,7 +35,8 @@ func TestEveryLibraryIsMeasured(t *testing.T) {
 	t.Setenv("TMPDIR", dir)
 	for _, args := range []string{
 		"writes -rows 128x1 -systems oarlock,baseline,etcd,hashicorp,dragonboat",
-		"reads -rows 1 -systems oarlock,baseline,etcd,dragonboat",
+		"reads -rows 2 -systems oarlock,baseline,etcd,dragonboat",
+		"follower -rows write2,read2 -systems follower",
 		"model -rows write256,read1 -systems model",
 		"languages -rows query256 -systems go",
 		"groups -systems oarlock,dragonboat",
@@ -292,6 +293,23 @@ func TestCellsOfARow(t *testing.T) {
 	}
 }
 
+func TestSummaryNamesEveryRowThatIsNotWon(t *testing.T) {
+	row := func(name string, calls ...int64) result {
+		r := result{name: name, title: name, turns: map[string][]turn{}}
+		for _, n := range slices.Repeat(calls, 6) {
+			r.turns["own"] = append(r.turns["own"], turn{Calls: n, Seconds: 1})
+			r.turns["peer"] = append(r.turns["peer"], turn{Calls: 100, Seconds: 1})
+		}
+		return r
+	}
+	results := []result{row("won", 200), row("lost", 50), row("noisy", 90, 160), row("unfair", 1)}
+	got := summarize("Rows", ratio{of: "own", to: []string{"peer"}, omit: "unfair"}, results)
+	want := "Rows: 0.50 to 2.00 times the rate.\n\n- Slower: lost, with 0.50 (0.50–0.50).\n- A tie: noisy, with 1.20 (0.90–1.60).\n"
+	if got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
 func TestCostsAreShownOnlyIfAllServersAreCounted(t *testing.T) {
 	some := work{Allocs: 10, Turns: 20, Messages: 30}
 	turns := []turn{{AllCalls: 10, work: some}}
@@ -310,7 +328,7 @@ func TestCostsAreShownOnlyIfAllServersAreCounted(t *testing.T) {
 	}
 }
 
-func TestWholeRunStaysWithinThirtySixMinutes(t *testing.T) {
+func TestWholeRunStaysWithinFortyFiveMinutes(t *testing.T) {
 	const start = 2 * time.Second // of one system, with its election
 	// These tables take no turns. Their durations on two cores are rounded up.
 	once := map[string]time.Duration{
@@ -336,7 +354,7 @@ func TestWholeRunStaysWithinThirtySixMinutes(t *testing.T) {
 		sum += took
 	}
 	t.Log("the budget is", sum)
-	if sum > 36*time.Minute {
+	if sum > 45*time.Minute {
 		t.Error("shorten a table, or remove a row")
 	}
 }

@@ -203,15 +203,32 @@ func costCells(title string, clusters []*cluster) [][]string {
 	return rows
 }
 
-// writeComparison writes every row of a table to the README, with only the columns on other libraries.
-func writeComparison(root string, t table, results []result) error {
-	t.systems = slices.DeleteFunc(slices.Clone(t.systems), func(s system) bool { return s.name == baseline.name })
-	t.ratios = t.ratios[:1]
-	cells := t.cells(results)
-	for i, line := range cells {
-		cells[i] = line[:len(line)-1] // without the rounds
+// summary returns a function that sums up a table in the README.
+func summary(subject string) func(root string, t table, results []result) error {
+	return func(root string, t table, results []result) error {
+		return rewriteSection(filepath.Join(root, "README.md"), t.name, summarize(subject, t.ratios[0], results))
 	}
-	return rewriteSection(filepath.Join(root, "README.md"), t.name, markdownTable(cells))
+}
+
+// summarize returns the range of a ratio, and every row that oarlock does not win. A row is won only if its whole
+// interval is above 1.
+func summarize(subject string, of ratio, results []result) string {
+	var medians []float64
+	notWon := ""
+	for _, r := range results {
+		if r.name == of.omit {
+			continue
+		}
+		e := r.compare(of)
+		medians = append(medians, e.median)
+		switch {
+		case e.high != 0 && e.high < 1:
+			notWon += fmt.Sprintf("- Slower: %s, with %s.\n", r.title, e)
+		case e.low <= 1:
+			notWon += fmt.Sprintf("- A tie: %s, with %s.\n", r.title, e)
+		}
+	}
+	return fmt.Sprintf("%s: %.2f to %.2f times the rate.\n\n%s", subject, slices.Min(medians), slices.Max(medians), notWon)
 }
 
 // writeHeadline writes the README's chart and sentence from the results of the table "servers".

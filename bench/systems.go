@@ -75,23 +75,60 @@ func (s site) newConfig(changes ...func(*config.Config)) (*config.Config, error)
 	return c, err
 }
 
-// library runs three members of another library in one worker.
-func library(kind string) starter {
-	return func(s site, c *cluster, l load) (err error) {
-		c.worker, err = s.startWorker(s.system, job{Kind: kind, Path: s.path(""), load: l})
+// A layout places the three members of a library in workers. The first worker makes the calls.
+type layout [][]oarlock.ServerID
+
+var (
+	processEach = layout{{1}, {2}, {3}}
+	oneProcess  = layout{{1, 2, 3}}
+)
+
+// startMembers starts the workers of a layout.
+func (s site) startMembers(c *cluster, in layout, j job) (err error) {
+	j.IDs = in[0]
+	if c.worker, err = s.startWorker(s.system, j); err != nil {
 		return err
+	}
+	j.load = load{Bytes: j.Bytes, Groups: j.Groups} // The others make no calls.
+	for _, ids := range in[1:] {
+		j.IDs = ids
+		p, err := s.startWorker(s.serverName(ids[0]), j)
+		if err != nil {
+			return err
+		}
+		c.servers, c.members = append(c.servers, p), append(c.members, p)
+	}
+	return nil
+}
+
+// library runs three members of another library.
+func library(kind string, in layout) starter {
+	return func(s site, c *cluster, l load) error {
+		addresses, err := rivals.FreeAddresses(rivals.MemberCount)
+		if err != nil {
+			return err
+		}
+		return s.startMembers(c, in, job{Kind: kind, Path: s.path(""), Endpoints: addresses, load: l})
 	}
 }
 
-// embedded runs three nodes of oarlock in one worker.
-func embedded(kind string) starter {
-	return func(s site, c *cluster, l load) error {
-		conf, err := s.newConfig()
-		if err == nil {
-			c.worker, err = s.startWorker(s.system, job{Kind: kind, Path: conf.Path(), IDs: []oarlock.ServerID{1, 2, 3}, load: l})
-		}
+// embedded runs three nodes of oarlock, and calls the leader.
+func embedded(kind string, in layout) starter {
+	return func(s site, c *cluster, l load) error { return s.embed(c, in, job{Kind: kind, load: l}) }
+}
+
+// embeddedFollower runs three nodes of oarlock, and calls a follower.
+func embeddedFollower(s site, c *cluster, l load) error {
+	return s.embed(c, processEach, job{Kind: "node", AtFollower: true, load: l})
+}
+
+func (s site) embed(c *cluster, in layout, j job) error {
+	conf, err := s.newConfig()
+	if err != nil {
 		return err
 	}
+	j.Path = conf.Path()
+	return s.startMembers(c, in, j)
 }
 
 // pythonMembers starts a worker for each member. Only the first gets turns.

@@ -101,11 +101,11 @@ func calls(verb string, clients int) row {
 }
 
 var (
-	oarlockLibrary = system{name: "oarlock", title: "oarlock", start: embedded("node")}
-	baseline       = system{name: "baseline", title: "baseline", start: library("baseline")}
-	etcdRaft       = system{name: "etcd", title: "etcd's raft", start: library("etcd-raft")}
-	hashicorp      = system{name: "hashicorp", title: "hashicorp/raft", start: library("hashicorp")}
-	dragonboat     = system{name: "dragonboat", title: "dragonboat", start: library("dragonboat")}
+	oarlockLibrary = system{name: "oarlock", title: "oarlock", start: embedded("node", processEach)}
+	baseline       = system{name: "baseline", title: "baseline", start: library("baseline", processEach)}
+	etcdRaft       = system{name: "etcd", title: "etcd's raft", start: library("etcd-raft", processEach)}
+	hashicorp      = system{name: "hashicorp", title: "hashicorp/raft", start: library("hashicorp", processEach)}
+	dragonboat     = system{name: "dragonboat", title: "dragonboat", start: library("dragonboat", processEach)}
 	pythonClass    = system{name: "replicated", title: "`@replicated`", start: pythonMembers("replicated")}
 
 	toBestPeer = ratio{title: "÷ best peer", of: "oarlock", to: []string{"etcd", "hashicorp", "dragonboat"}}
@@ -126,7 +126,10 @@ var (
 var tables = []table{
 	{
 		name: "servers", unit: "calls a second", readme: writeHeadline,
-		rows: []row{calls("put", 1), calls("put", 256), calls("get", 1), calls("get", 256)},
+		rows: []row{
+			calls("put", 1), calls("put", 2), calls("put", 16), calls("put", 256),
+			calls("get", 1), calls("get", 2), calls("get", 16), calls("get", 256),
+		},
 		systems: []system{
 			{name: "oarlock", title: "oarlock", start: oarlockServers},
 			{name: "etcd", title: "etcd", start: etcdServers},
@@ -134,22 +137,31 @@ var tables = []table{
 		ratios: []ratio{{title: "÷ etcd", of: "oarlock", to: []string{"etcd"}}},
 	},
 	{
-		name: "writes", unit: "writes a second", readme: writeComparison,
-		rows:    []row{writes(128, 1).lasting(8 * time.Second), writes(128, 256), writes(16384, 256)},
+		name: "writes", unit: "writes a second", readme: summary("Writes in Go, against the best of etcd's raft, hashicorp/raft and dragonboat"),
+		rows:    []row{writes(128, 1).lasting(8 * time.Second), writes(128, 2), writes(128, 16), writes(128, 256), writes(16384, 256)},
 		systems: []system{oarlockLibrary, baseline, etcdRaft, hashicorp, dragonboat},
 		ratios:  []ratio{toBestPeer, toBaseline},
 	},
 	{
-		name: "reads", unit: "reads a second", readme: writeComparison,
-		rows:    []row{reads(1).lasting(7 * time.Second), reads(256).lasting(7 * time.Second)},
+		name: "reads", unit: "reads a second", readme: summary("Reads in Go, against the better of etcd's raft and dragonboat"),
+		rows:    []row{reads(1).lasting(7 * time.Second), reads(2), reads(16), reads(256).lasting(7 * time.Second)},
 		systems: []system{oarlockLibrary, baseline, etcdRaft, dragonboat},
 		ratios:  []ratio{toBestPeer, toBaseline},
+	},
+	{
+		name: "follower", unit: "calls a second",
+		rows: []row{calls("write", 1), calls("write", 2), calls("write", 16), calls("read", 1), calls("read", 2), calls("read", 16)},
+		systems: []system{
+			{name: "follower", title: "at a follower", start: embeddedFollower},
+			{name: "leader", start: oarlockLibrary.start, ratioOnly: true},
+		},
+		ratios: []ratio{{title: "÷ at the leader", of: "follower", to: []string{"leader"}}},
 	},
 	{
 		name: "model", unit: "calls a second",
 		rows: []row{calls("write", 256), calls("read", 1), calls("read", 256)},
 		systems: []system{
-			{name: "model", title: "`Model`", start: embedded("model")},
+			{name: "model", title: "`Model`", start: embedded("model", processEach)},
 			{name: "oarlock", title: "hand-written", start: oarlockLibrary.start, ratioOnly: true},
 		},
 		ratios: []ratio{{title: "÷ hand-written", of: "model", to: []string{"oarlock"}}},
@@ -163,23 +175,23 @@ var tables = []table{
 	{
 		name: "languages", unit: "calls a second",
 		rows:    []row{oneThread, inFlight, oneReader, queriesInFlight},
-		systems: []system{{name: "c", title: "C", start: cCounter}, {name: "go", title: "Go", start: embedded("server")}},
+		systems: []system{{name: "c", title: "C", start: cCounter}, {name: "go", title: "Go", start: embedded("server", oneProcess)}},
 		ratios:  []ratio{{title: "÷ Go", of: "c", to: []string{"go"}}},
 	},
 	{
 		name: "disk", unit: "writes a second", showsCPU: true,
 		rows:    []row{inFlight.lasting(15 * time.Second)},
-		systems: []system{{name: "c", title: "C", start: cOnDisk}, {name: "go", title: "`pebblestate`", start: embedded("pebblestate")}},
+		systems: []system{{name: "c", title: "C", start: cOnDisk}, {name: "go", title: "`pebblestate`", start: embedded("pebblestate", oneProcess)}},
 		ratios:  []ratio{{title: "÷ `pebblestate`", of: "c", to: []string{"go"}}},
 	},
 	{
-		name: "replicated", unit: "calls a second", readme: writeComparison,
+		name: "replicated", unit: "calls a second", readme: summary("Commands in Python, against PySyncObj, which does not sync its writes"),
 		rows: []row{
 			oneThread,
 			newRow("wait64", "commands, 64 threads", load{Clients: 64, Bytes: 8}),
 			inFlight,
-			newRow("dataclass256", "the same, with a dataclass", load{Clients: 256, Async: true, Argument: "dataclass"}).lasting(8 * time.Second),
-			newRow("pydantic256", "the same, with a pydantic model", load{Clients: 256, Async: true, Argument: "pydantic"}),
+			newRow("dataclass256", "256 in flight, with a dataclass", load{Clients: 256, Async: true, Argument: "dataclass"}).lasting(8 * time.Second),
+			newRow("pydantic256", "256 in flight, with a pydantic model", load{Clients: 256, Async: true, Argument: "pydantic"}),
 		},
 		systems: []system{pythonClass, {name: "pysyncobj", title: "PySyncObj", start: pythonMembers("pysyncobj")}},
 		ratios: []ratio{
@@ -207,9 +219,13 @@ var tables = []table{
 	},
 	{
 		name: "groups", unit: "writes a second", pace: groupsPace, showsCPU: true,
-		rows:    []row{groupWrites(32, 256)},
-		systems: []system{{name: "oarlock", title: "oarlock", start: embedded("groups")}, dragonboat},
-		ratios:  []ratio{{title: "÷ dragonboat", of: "oarlock", to: []string{"dragonboat"}}},
+		rows: []row{groupWrites(32, 256)},
+		// Each client calls the leaders of all groups, so they are all in its process.
+		systems: []system{
+			{name: "oarlock", title: "oarlock", start: embedded("groups", oneProcess)},
+			{name: "dragonboat", title: "dragonboat", start: library("dragonboat", oneProcess)},
+		},
+		ratios: []ratio{{title: "÷ dragonboat", of: "oarlock", to: []string{"dragonboat"}}},
 	},
 	{
 		name: "control", unit: "writes a second",

@@ -15,7 +15,6 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/oarlock/oarlock"
-	"github.com/oarlock/oarlock/bench/limit"
 	"github.com/oarlock/oarlock/bench/rivals"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
@@ -30,14 +29,9 @@ import (
 func (j job) open() (target, error) {
 	switch j.Kind {
 	case "baseline":
-		c, err := limit.Start(j.Path, limit.Options{RetainBytes: j.baselineRetention()})
-		return j.callLibrary(baselineCluster{c}, err)
-	case "etcd-raft":
-		return j.callLibrary(rivals.StartEtcd(j.Path))
-	case "hashicorp":
-		return j.callLibrary(rivals.StartHashicorp(j.Path))
-	case "dragonboat":
-		return j.callLibrary(rivals.StartDragonboat(j.Path, max(1, j.Groups)))
+		return j.openBaseline()
+	case "etcd-raft", "hashicorp", "dragonboat":
+		return j.callLibrary(j.openLibrary())
 	case "node":
 		return j.openNodes(func() oarlock.StateMachine { return &tallyMachine{} })
 	case "groups":
@@ -58,36 +52,6 @@ func (j job) open() (target, error) {
 		return j.callStore(j.connectEtcd)
 	}
 	return target{}, fmt.Errorf("unknown kind of worker %q", j.Kind)
-}
-
-// largeWriteBytes is the size from which the disk's throughput limits the baseline.
-const largeWriteBytes = 1024
-
-// baselineRetention gives large writes as much log as oarlock keeps by default. A small file would be overwritten faster
-// than the machine can copy one. Small writes gain nothing from that, and keep the small file, which is quicker to create.
-func (j job) baselineRetention() int64 {
-	if j.Bytes < largeWriteBytes {
-		return 0
-	}
-	defaults := config.Default().Snapshots
-	return defaults.LogBytes + defaults.KeepBytes
-}
-
-type baselineCluster struct{ *limit.Cluster }
-
-func (baselineCluster) AwaitLeader() error { return nil }
-func (baselineCluster) Retries() uint64    { return 0 }
-
-func (j job) callLibrary(c rivals.Cluster, err error) (target, error) {
-	if err != nil {
-		return target{}, err
-	}
-	t := target{prepare: c.AwaitLeader, retries: c.Retries, close: c.Close}
-	t.call = func(_ int, command []byte) error { return c.Propose(command) }
-	if j.Reads {
-		t.readWithDeadline(j.Clients, func(ctx context.Context, _ int) error { return c.Query(ctx) })
-	}
-	return t, nil
 }
 
 // readerTimeout outlasts any row.
@@ -139,7 +103,11 @@ func (j job) openNodes(machine func() oarlock.StateMachine) (t target, err error
 		}
 	}
 	n, ctx := all[0], context.Background()
-	t.prepare = func() error { return lead(n) }
+	leader := j.IDs[0]
+	if j.AtFollower {
+		leader++
+	}
+	t.prepare = func() error { return awaitLeader(n, leader) }
 	t.retries = func() uint64 { return n.Status().Term } // A node retries by itself, so elections are counted instead.
 	t.close, t.costs = all.close, all.costs
 	var read func(context.Context, int) error
@@ -158,7 +126,7 @@ func (j job) openNodes(machine func() oarlock.StateMachine) (t target, err error
 		t.submit = j.submitTo(n.Server())
 	}
 	if j.Reads { // The readers expect one write.
-		err = cmp.Or(lead(n), t.call(0, make([]byte, 8)))
+		err = cmp.Or(t.prepare(), t.call(0, make([]byte, 8)))
 		t.readWithDeadline(j.Clients, read)
 	}
 	return t, err
@@ -182,15 +150,15 @@ func readModel(ctx context.Context, n *oarlock.Node) error {
 	return err
 }
 
-// lead makes a node the leader. It also waits until the group is finalized, which allows more calls in flight.
-func lead(n *oarlock.Node) error {
+// awaitLeader moves leadership to a server. It also waits until the group is finalized, which allows more calls in flight.
+func awaitLeader(n *oarlock.Node, leader oarlock.ServerID) error {
 	for ; n.Err() == nil; time.Sleep(10 * time.Millisecond) {
 		switch s := n.Status(); {
 		case !s.Finalized || s.Leader == 0:
-		case s.Leader == s.ID:
+		case s.Leader == leader:
 			return nil
 		default:
-			if err := n.TransferLeadership(context.Background(), s.ID); err != nil {
+			if err := n.TransferLeadership(context.Background(), leader); err != nil {
 				fmt.Fprintln(os.Stderr, "retrying the transfer of leadership:", err)
 			}
 		}

@@ -28,6 +28,7 @@ type cluster struct {
 	system  system
 	worker  *process  // makes the calls
 	servers processes // its other processes, if any
+	members processes // those of servers that are workers too, and so report whether their member has failed
 	polls   bool      // it is busy even without calls, so it is suspended between its turns
 
 	account
@@ -75,6 +76,9 @@ func (t *trial) measure(of table, r row) (result, error) {
 	}
 	for _, c := range clusters {
 		if err := errors.Join(c.signalIfPolling(syscall.SIGCONT), c.worker.finish()); err != nil {
+			return out, err
+		}
+		if err := inParallel(len(c.members), func(i int) error { return c.members[i].finish() }); err != nil {
 			return out, err
 		}
 		out.turns[c.system.name] = c.turns

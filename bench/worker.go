@@ -29,8 +29,9 @@ type job struct {
 	load
 	Kind, Pprof       string
 	Path              string             // oarlock's cluster file, or another library's directory
-	IDs               []oarlock.ServerID // nodes to run in this process
-	Endpoints         []string           // of etcd
+	IDs               []oarlock.ServerID // the members to run in this process
+	AtFollower        bool               // the next member leads, instead of the one that is called
+	Endpoints         []string           // of etcd's servers, or of another library's members
 	Connections, Keys int                // of a key-value store
 	Rate              int                // calls a second; if it is not 0, the worker has the protocol of callSteadily
 	Records           int                // of the fleet
@@ -51,7 +52,7 @@ type turn struct {
 	cpu time.Duration // of all the system's processes; the parent adds it
 }
 
-// target is a system as its worker sees it. Only call and close are required.
+// target is a system as its worker sees it. Only close is required, and call in a worker that gets turns.
 type target struct {
 	call    func(client int, command []byte) error
 	submit  func(command []byte, done completion)

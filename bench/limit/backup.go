@@ -3,20 +3,21 @@ package limit
 import (
 	"bufio"
 	"encoding/binary"
+	"errors"
+	"io"
 	"net"
-	"sync/atomic"
+	"syscall"
 )
 
 // answerBytes is the size of a follower's response: a kind and a number. The response to a batch means that the batch and
 // all earlier batches are durable.
 const answerBytes = 1 + 8
 
-// backup is one of the two followers. A single goroutine reads, appends and responds. Frames that arrive during a sync
+// Backup is one of the two followers. A single goroutine reads, appends and responds. Frames that arrive during a sync
 // wait in the socket and share the next sync.
-type backup struct {
+type Backup struct {
 	conn        net.Conn
 	journal     *journal
-	syncs       *atomic.Uint64
 	machine     machine
 	uncommitted [][]byte // batches that are durable here, but not known to be committed
 	first       uint64   // batch number of uncommitted[0]
@@ -25,17 +26,32 @@ type backup struct {
 	answers     []byte
 }
 
-func (b *backup) run() error {
-	in := bufio.NewReaderSize(b.conn, 1<<20)
-	for {
-		if err := b.processFrames(in); err != nil {
-			return err
+// OpenBackup opens a backup's log in dir.
+func OpenBackup(dir string, options Options) (*Backup, error) {
+	j, err := openJournal(dir, options.journalBytes())
+	if err != nil {
+		return nil, err
+	}
+	return &Backup{journal: j}, nil
+}
+
+// Serve follows the primary until the connection ends, and then closes the log. The primary's end is not an error.
+func (b *Backup) Serve(conn net.Conn) (err error) {
+	b.conn = conn
+	in := bufio.NewReaderSize(conn, 1<<20)
+	for err == nil {
+		err = b.processFrames(in)
+	}
+	for _, ended := range []error{io.EOF, io.ErrUnexpectedEOF, syscall.EPIPE, syscall.ECONNRESET} {
+		if errors.Is(err, ended) {
+			err = nil
 		}
 	}
+	return errors.Join(err, conn.Close(), b.journal.close())
 }
 
 // processFrames reads all frames that have arrived, makes the batches durable with one sync, and responds.
-func (b *backup) processFrames(in *bufio.Reader) error {
+func (b *Backup) processFrames(in *bufio.Reader) error {
 	frames, answers := b.frames[:0], b.answers[:0]
 	first, commit := uint64(0), uint64(0)
 	for more := true; more; more = hasWholeFrame(in) {
@@ -56,7 +72,6 @@ func (b *backup) processFrames(in *bufio.Reader) error {
 	}
 	b.frames, b.answers = frames, answers
 	if len(frames) > 0 {
-		b.syncs.Add(1)
 		if err := b.journal.append(frames); err != nil {
 			return err
 		}
@@ -69,7 +84,7 @@ func (b *backup) processFrames(in *bufio.Reader) error {
 }
 
 // applyCommitted queues the frames, and applies the queued batches up to commit.
-func (b *backup) applyCommitted(first uint64, frames [][]byte, commit uint64) error {
+func (b *Backup) applyCommitted(first uint64, frames [][]byte, commit uint64) error {
 	if len(frames) == 0 {
 		return nil
 	}
@@ -89,7 +104,7 @@ func (b *backup) applyCommitted(first uint64, frames [][]byte, commit uint64) er
 	return nil
 }
 
-func (b *backup) takeBuffer() []byte {
+func (b *Backup) takeBuffer() []byte {
 	if n := len(b.spare); n > 0 {
 		buf := b.spare[n-1]
 		b.spare = b.spare[:n-1]

@@ -2,12 +2,11 @@ package limit
 
 import (
 	"bufio"
+	"cmp"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"io"
 	"net"
-	"path/filepath"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -15,19 +14,19 @@ import (
 
 // Options configures the baseline's logs.
 type Options struct {
-	// RetainBytes is how much of each log is kept: 32 MiB if zero. Start writes that many zeros to each log.
+	// RetainBytes is how much of each log is kept: 32 MiB if zero. Opening a log writes that many zeros.
 	RetainBytes int64
 }
 
-// Cluster is a primary and its two backups. Propose and Query may be called from any goroutine.
-type Cluster struct {
-	journals [3]*journal // index 0 is the primary's journal
+func (o Options) journalBytes() int64 { return cmp.Or(o.RetainBytes, 32<<20) }
+
+// Primary replicates to two backups. Propose and Query may be called from any goroutine.
+type Primary struct {
+	journal  *journal
 	peers    [2]*peer
-	backups  [2]*backup
 	running  sync.WaitGroup
-	syncs    atomic.Uint64
 	requests sync.Pool
-	wake     chan struct{} // signals that the queue has requests, or that the cluster has stopped
+	wake     chan struct{} // signals that the queue has requests, or that the primary has stopped
 
 	queueMu sync.Mutex
 	queue   []*request
@@ -79,60 +78,26 @@ type batch struct {
 	references int
 }
 
-// Start opens the three members below dir.
-func Start(dir string, options Options) (_ *Cluster, err error) {
-	if options.RetainBytes == 0 {
-		options.RetainBytes = 32 << 20
-	}
-	c := &Cluster{wake: make(chan struct{}, 1), first: 1}
-	c.requests.New = func() any { return &request{done: make(chan error, 1)} }
-	defer func() {
-		if err != nil {
-			err = errors.Join(err, c.Close())
-		}
-	}()
-	for i := range c.journals {
-		if c.journals[i], err = openJournal(filepath.Join(dir, fmt.Sprint("member-", i)), options.RetainBytes); err != nil {
-			return nil, err
-		}
-	}
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
+// Start opens the primary's log in dir. It takes over the connections to the backups, unless it fails.
+func Start(dir string, backups [2]net.Conn, options Options) (*Primary, error) {
+	j, err := openJournal(dir, options.journalBytes())
 	if err != nil {
-		return nil, fmt.Errorf("limit: %w", err)
+		return nil, err
 	}
-	defer listener.Close() //nolint:errcheck // the accepted connections do not depend on it
-	for i := range c.peers {
-		if err := c.connect(i, listener); err != nil {
-			return nil, fmt.Errorf("limit: %w", err)
-		}
+	c := &Primary{journal: j, wake: make(chan struct{}, 1), first: 1}
+	c.requests.New = func() any { return &request{done: make(chan error, 1)} }
+	for i, conn := range backups {
+		c.peers[i] = &peer{conn: conn}
 	}
 	for i := range c.peers {
-		c.running.Go(func() { c.stop(c.backups[i].run()) })
 		c.running.Go(func() { c.stop(c.readResponses(i)) })
 	}
 	c.running.Go(func() { c.stop(c.loop()) })
 	return c, nil
 }
 
-func (c *Cluster) connect(i int, listener net.Listener) error {
-	dialled, err := net.Dial("tcp", listener.Addr().String())
-	if err != nil {
-		return err
-	}
-	c.peers[i] = &peer{conn: dialled}
-	accepted, err := listener.Accept()
-	if err != nil {
-		return err
-	}
-	c.backups[i] = &backup{conn: accepted, journal: c.journals[i+1], syncs: &c.syncs}
-	return nil
-}
-
-// Syncs returns how many syncs the three logs have made together.
-func (c *Cluster) Syncs() uint64 { return c.syncs.Load() }
-
 // Propose replicates a command and returns when two members have saved it and the primary has applied it.
-func (c *Cluster) Propose(command []byte) error {
+func (c *Primary) Propose(command []byte) error {
 	r := c.requests.Get().(*request)
 	r.command = command
 	c.queueMu.Lock()
@@ -149,7 +114,7 @@ func (c *Cluster) Propose(command []byte) error {
 	return c.wait(r)
 }
 
-func (c *Cluster) wait(r *request) error {
+func (c *Primary) wait(r *request) error {
 	err := <-r.done
 	r.command = nil
 	c.requests.Put(r)
@@ -164,7 +129,7 @@ func notify(slot chan struct{}) {
 }
 
 // loop repeatedly turns the queued proposals into a batch, sends the batch, and saves it while the backups save it too.
-func (c *Cluster) loop() error {
+func (c *Primary) loop() error {
 	var frames [1][]byte
 	for number := uint64(1); ; number++ {
 		b := c.nextBatch(number)
@@ -177,16 +142,15 @@ func (c *Cluster) loop() error {
 			}
 		}
 		frames[0] = b.frame
-		c.syncs.Add(1)
-		if err := c.journals[0].append(frames[:]); err != nil {
+		if err := c.journal.append(frames[:]); err != nil {
 			return err
 		}
 		c.markDurable(0, number, b)
 	}
 }
 
-// nextBatch waits for proposals and returns them as a batch. It returns nil once the cluster has stopped.
-func (c *Cluster) nextBatch(number uint64) *batch {
+// nextBatch waits for proposals and returns them as a batch. It returns nil once the primary has stopped.
+func (c *Primary) nextBatch(number uint64) *batch {
 	for {
 		// The clients that the last batch woke are about to propose again. Yielding once lets their proposals join this
 		// batch, which halves the syncs per write with 16 clients.
@@ -250,7 +214,7 @@ func batchLength(requests []*request) int {
 
 // markDurable records that a member has saved all batches up to number. It applies the batches that two members have
 // saved, and wakes their callers. own is the batch that the primary has saved, or nil for a backup's response.
-func (c *Cluster) markDurable(member int, number uint64, own *batch) {
+func (c *Primary) markDurable(member int, number uint64, own *batch) {
 	c.commitMu.Lock()
 	defer c.commitMu.Unlock()
 	if own != nil {
@@ -275,7 +239,7 @@ func (c *Cluster) markDurable(member int, number uint64, own *batch) {
 	}
 }
 
-func (c *Cluster) release(b *batch) {
+func (c *Primary) release(b *batch) {
 	b.references--
 	if b.references == 0 {
 		c.free = append(c.free, b)
@@ -283,7 +247,7 @@ func (c *Cluster) release(b *batch) {
 }
 
 // readResponses handles the responses of backup i until the connection fails.
-func (c *Cluster) readResponses(i int) error {
+func (c *Primary) readResponses(i int) error {
 	in := bufio.NewReader(c.peers[i].conn)
 	var answer [answerBytes]byte
 	for {
@@ -302,7 +266,7 @@ func (c *Cluster) readResponses(i int) error {
 }
 
 // stop closes the connections and fails all waiting requests. Only the first call has an effect.
-func (c *Cluster) stop(why error) {
+func (c *Primary) stop(why error) {
 	c.queueMu.Lock()
 	if c.stopErr != nil {
 		c.queueMu.Unlock()
@@ -316,13 +280,8 @@ func (c *Cluster) stop(why error) {
 	c.queue = nil
 	c.queueMu.Unlock()
 	notify(c.wake)
-	for i, p := range c.peers {
-		if p != nil {
-			_ = p.conn.Close() // The cluster already has its reason to stop.
-		}
-		if c.backups[i] != nil {
-			_ = c.backups[i].conn.Close()
-		}
+	for _, p := range c.peers {
+		_ = p.conn.Close() // The primary already has its reason to stop.
 	}
 	c.commitMu.Lock()
 	for _, b := range c.sent {
@@ -344,18 +303,13 @@ func (c *Cluster) stop(why error) {
 
 var errClosed = errors.New("limit: closed")
 
-// Close stops the cluster. If the cluster had already failed, Close returns the cause.
-func (c *Cluster) Close() error {
+// Close stops the primary. If it had already failed, Close returns the cause.
+func (c *Primary) Close() error {
 	c.stop(errClosed)
 	c.running.Wait()
 	err := c.stopErr
 	if errors.Is(err, errClosed) {
 		err = nil
 	}
-	for _, j := range c.journals {
-		if j != nil {
-			err = errors.Join(err, j.close())
-		}
-	}
-	return err
+	return errors.Join(err, c.journal.close())
 }

@@ -10,12 +10,40 @@ import (
 	"testing"
 )
 
-func start(t *testing.T, options Options) *Cluster {
+// cluster is a primary with its backups.
+type cluster struct {
+	*Primary
+	backups  [2]*Backup
+	accepted [2]net.Conn
+	served   [2]error // valid after serving has ended
+	serving  sync.WaitGroup
+}
+
+func start(t *testing.T, options Options) *cluster {
 	t.Helper()
-	c, err := Start(t.TempDir(), options)
-	if err != nil {
-		t.Fatal(err)
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
 	}
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	must(err)
+	defer listener.Close()
+	c := &cluster{}
+	var dialled [2]net.Conn
+	for i := range dialled {
+		c.backups[i], err = OpenBackup(t.TempDir(), options)
+		must(err)
+		dialled[i], err = net.Dial("tcp", listener.Addr().String())
+		must(err)
+		c.accepted[i], err = listener.Accept()
+		must(err)
+		c.serving.Go(func() { c.served[i] = c.backups[i].Serve(c.accepted[i]) })
+	}
+	c.Primary, err = Start(t.TempDir(), dialled, options)
+	must(err)
+	t.Cleanup(c.serving.Wait)
 	return c
 }
 
@@ -57,13 +85,14 @@ func TestEveryProposalIsAppliedOnceAndStoredByAMajority(t *testing.T) {
 	if err := c.Close(); err != nil {
 		t.Error(err)
 	}
+	c.serving.Wait()
 	for i, b := range c.backups {
 		if behind := c.durable[i+1] - (b.first - 1); behind > uint64(len(b.uncommitted)) {
 			t.Errorf("backup %d lost batches: durable %d, applied %d, %d waiting", i, c.durable[i+1], b.first-1, len(b.uncommitted))
 		}
 	}
-	if c.Syncs() == 0 {
-		t.Error("no sync was counted")
+	if err := errors.Join(c.served[:]...); err != nil {
+		t.Error(err)
 	}
 }
 
@@ -94,7 +123,7 @@ func TestProposalsReturnDuringAndAfterClose(t *testing.T) {
 
 func TestProposalsFailAfterABackupDisconnects(t *testing.T) {
 	c := start(t, Options{RetainBytes: 1 << 20})
-	c.backups[0].conn.Close()
+	c.accepted[0].Close()
 	for c.Propose([]byte("x")) == nil {
 	}
 	if err := c.Close(); err == nil || errors.Is(err, errClosed) {

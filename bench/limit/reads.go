@@ -4,7 +4,7 @@ import "context"
 
 // Query performs a linearizable read. The primary waits for a confirmation from one backup, because the two form a
 // majority. Only one confirmation round is in flight at a time; reads that arrive during it share the next round.
-func (c *Cluster) Query(ctx context.Context) error {
+func (c *Primary) Query(ctx context.Context) error {
 	r := c.requests.Get().(*request)
 	c.readMu.Lock()
 	if err := c.readErr; err != nil {
@@ -28,7 +28,7 @@ func (c *Cluster) Query(ctx context.Context) error {
 
 // startRound sends a confirmation request to the backups if reads are waiting and no round is in flight. Committed
 // batches are always applied already, so a confirmed read can be answered at once.
-func (c *Cluster) startRound() error {
+func (c *Primary) startRound() error {
 	if c.inFlight || len(c.reads) == 0 {
 		return nil
 	}
@@ -45,7 +45,7 @@ func (c *Cluster) startRound() error {
 	return nil
 }
 
-func (c *Cluster) roundConfirmed(round uint64) error {
+func (c *Primary) roundConfirmed(round uint64) error {
 	c.readMu.Lock()
 	defer c.readMu.Unlock()
 	if !c.inFlight || round != c.round {

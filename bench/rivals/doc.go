@@ -1,7 +1,6 @@
 // Package rivals runs other Raft libraries so that the benchmark can compare oarlock with them. Each cluster has three
-// members in one process, which use loopback TCP and real files. Each library is configured as its documentation
-// recommends, or faster, and comments give the reasons. All libraries sync a write on a majority of the members before
-// acknowledging it.
+// members, which use loopback TCP and real files. Each library is configured as its documentation recommends, or faster,
+// and comments give the reasons. All libraries sync a write on a majority of the members before acknowledging it.
 package rivals
 
 import (
@@ -15,21 +14,28 @@ import (
 	"time"
 )
 
-// Cluster is three members in this process. Propose and Query may be called from any goroutine.
+// Cluster is the part of a cluster that runs in this process. Only the process of member 1 may call Propose, Query and
+// AwaitLeader. Propose and Query may be called from any goroutine.
 type Cluster interface {
 	// Propose returns when the command was applied.
 	Propose(command []byte) error
 	// Query returns when a linearizable read was answered. ctx must have a deadline.
 	Query(ctx context.Context) error
-	// AwaitLeader directs later calls to the current leader. A former leader would forward them, which is slower.
+	// AwaitLeader returns when this process has the leader. A follower would forward the calls, which is slower.
 	AwaitLeader() error
 	// Retries returns the number of operations that were retried because the leader had changed or was busy.
 	Retries() uint64
-	// Close stops the members.
+	// Close stops the members in this process.
 	Close() error
 }
 
-const memberCount = 3
+// MemberCount is the size of every cluster. The members' ids begin at 1.
+const MemberCount = 3
+
+// callingMember is the id of the member whose process makes the calls.
+const callingMember = 1
+
+var errNotLeader = errors.New("the leader is not in this process")
 
 // startTimeout leaves ample time for an election.
 const startTimeout = time.Minute
@@ -52,8 +58,17 @@ func FreeAddresses(n int) (all []string, err error) {
 	return all, nil
 }
 
-// memberDir returns the directory of the member with the zero-based index i.
-func memberDir(dir string, i int) string { return filepath.Join(dir, fmt.Sprint("member-", i+1)) }
+// Dial connects to a member whose process may not have started yet.
+func Dial(address string) (conn net.Conn, err error) {
+	err = waitUntil("connecting to "+address, func() (err error) {
+		conn, err = net.Dial("tcp", address)
+		return err
+	})
+	return conn, err
+}
+
+// MemberDir returns the directory of a member.
+func MemberDir(dir string, id uint64) string { return filepath.Join(dir, fmt.Sprint("member-", id)) }
 
 // waitUntil calls done until it returns nil. After a timeout, waitUntil returns the last error.
 func waitUntil(what string, done func() error) error {
@@ -66,6 +81,6 @@ func waitUntil(what string, done func() error) error {
 		if time.Now().After(deadline) {
 			return fmt.Errorf("%s: timed out after %s: %w", what, startTimeout, err)
 		}
-		time.Sleep(time.Millisecond)
+		time.Sleep(10 * time.Millisecond)
 	}
 }

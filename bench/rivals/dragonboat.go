@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -19,15 +20,16 @@ import (
 
 // dragonboatRaft is a cluster of github.com/lni/dragonboat with its default log. Each call goes to a random group.
 type dragonboatRaft struct {
-	hosts   []*dragonboat.NodeHost
+	ids     []uint64               // of the members in this process
+	hosts   []*dragonboat.NodeHost // in the order of ids
 	groups  []*dragonboatGroup
 	retries atomic.Uint64
 }
 
 type dragonboatGroup struct {
 	id       uint64
-	machines [memberCount]dragonboatMachine
-	leader   atomic.Int64 // index of the leader in hosts
+	machines [MemberCount]dragonboatMachine // in the order of hosts
+	leader   atomic.Int64                   // index of the leader in hosts
 	session  *client.Session
 }
 
@@ -37,33 +39,26 @@ var silenceDragonboat = sync.OnceFunc(func() {
 	logger.SetLoggerFactory(func(string) logger.ILogger { return dragonboatLogger{} })
 })
 
-// StartDragonboat starts three members of dragonboat below dir. Each member has a replica of every group.
-func StartDragonboat(dir string, groups int) (Cluster, error) {
+// StartDragonboat starts the members of dragonboat with these ids. Each member has a replica of every group.
+func StartDragonboat(dir string, addresses []string, ids []uint64, groups int) (Cluster, error) {
 	silenceDragonboat()
-	addresses, err := FreeAddresses(memberCount)
-	if err != nil {
-		return nil, err
-	}
 	founders := map[uint64]dragonboat.Target{}
 	for i, address := range addresses {
 		founders[uint64(i+1)] = address
 	}
-	c := &dragonboatRaft{}
+	c := &dragonboatRaft{ids: ids}
 	for i := range groups {
 		c.groups = append(c.groups, &dragonboatGroup{id: uint64(i + 1)})
 	}
-	for i, address := range addresses {
-		if err := c.start(i, dragonboatHost(memberDir(dir, i), address, groups), founders); err != nil {
-			return nil, errors.Join(fmt.Errorf("member %d: %w", i+1, err), c.Close())
+	for i, id := range ids {
+		if err := c.start(i, dragonboatHost(MemberDir(dir, id), founders[id], groups), founders); err != nil {
+			return nil, errors.Join(fmt.Errorf("member %d: %w", id, err), c.Close())
 		}
 	}
 	for _, g := range c.groups {
 		g.session = c.hosts[0].GetNoOPSession(g.id)
 	}
-	if err := c.AwaitLeader(); err != nil {
-		return nil, errors.Join(err, c.Close())
-	}
-	return c, c.Propose([]byte("first"))
+	return c, nil
 }
 
 // dragonboatHost returns the settings of a member. The round trip time is the unit of elections and heartbeats. With one
@@ -84,7 +79,7 @@ func dragonboatHost(dir, address string, groups int) config.NodeHostConfig {
 	return host
 }
 
-// start starts member i. The settings follow https://github.com/lni/dragonboat-example/blob/master/helloworld/main.go,
+// start adds host i. The settings follow https://github.com/lni/dragonboat-example/blob/master/helloworld/main.go,
 // but snapshots are as frequent as etcd's.
 func (c *dragonboatRaft) start(i int, settings config.NodeHostConfig, founders map[uint64]dragonboat.Target) error {
 	host, err := dragonboat.NewNodeHost(settings)
@@ -95,7 +90,7 @@ func (c *dragonboatRaft) start(i int, settings config.NodeHostConfig, founders m
 	for _, g := range c.groups {
 		create := func(_, _ uint64) statemachine.IStateMachine { return &g.machines[i] }
 		err := host.StartReplica(founders, false, create, config.Config{
-			ReplicaID: uint64(i + 1), ShardID: g.id, ElectionRTT: 10, HeartbeatRTT: 1, CheckQuorum: true,
+			ReplicaID: c.ids[i], ShardID: g.id, ElectionRTT: 10, HeartbeatRTT: 1, CheckQuorum: true,
 			SnapshotEntries: etcdSnapshotEntries, CompactionOverhead: etcdCatchUpEntries,
 		})
 		if err != nil {
@@ -115,15 +110,17 @@ func (c *dragonboatRaft) AwaitLeader() error {
 }
 
 func (c *dragonboatRaft) awaitLeaderOf(g *dragonboatGroup) error {
-	return waitUntil("electing a leader", func() error {
-		for _, h := range c.hosts {
-			id, _, known, err := h.GetLeaderID(g.id)
-			if err == nil && known && id > 0 {
-				g.leader.Store(int64(id - 1))
-				return nil
-			}
+	return waitUntil(fmt.Sprint("electing a leader of group ", g.id), func() error {
+		leader, _, known, err := c.hosts[0].GetLeaderID(g.id)
+		if err != nil || !known {
+			return errors.Join(errNotLeader, err)
 		}
-		return fmt.Errorf("no member is leader of group %d", g.id)
+		host := slices.Index(c.ids, leader)
+		if host < 0 {
+			return errors.Join(errNotLeader, c.hosts[0].RequestLeaderTransfer(g.id, c.ids[0]))
+		}
+		g.leader.Store(int64(host))
+		return nil
 	})
 }
 

@@ -12,13 +12,11 @@ import (
 	"go.etcd.io/raft/v3"
 )
 
-// etcdRaft is a cluster of go.etcd.io/raft. Like https://github.com/etcd-io/etcd/tree/main/contrib/raftexample, it uses
+// etcdRaft is a member of go.etcd.io/raft. Like https://github.com/etcd-io/etcd/tree/main/contrib/raftexample, it uses
 // the etcd server's write-ahead log and snapshot files. As in the etcd server, the leader and the followers
 // write to disk concurrently, and a separate goroutine applies entries.
 type etcdRaft struct {
-	dir       string
-	members   []*etcdMember
-	leader    atomic.Pointer[etcdMember]
+	member    *etcdMember
 	request   atomic.Uint64 // id of the latest read request
 	retries   atomic.Uint64
 	proposals *etcdProposals
@@ -35,59 +33,39 @@ type etcdReadRound struct {
 	err  error
 }
 
-// StartEtcd starts three members of etcd's raft below dir.
-func StartEtcd(dir string) (Cluster, error) {
-	c := &etcdRaft{dir: dir, round: newEtcdReadRound(), proposals: newEtcdProposals()}
+// StartEtcd starts one member of etcd's raft. It returns once it is connected to the others.
+func StartEtcd(dir string, addresses []string, id uint64) (Cluster, error) {
+	c := &etcdRaft{round: newEtcdReadRound(), proposals: newEtcdProposals()}
 	c.wake, c.closed = make(chan struct{}, 1), make(chan struct{})
-	if err := c.start(); err != nil {
-		return nil, errors.Join(err, c.Close())
+	if err := c.openMember(MemberDir(dir, id), id); err != nil {
+		return nil, fmt.Errorf("member %d: %w", id, err)
 	}
-	if err := c.AwaitLeader(); err != nil {
-		return nil, errors.Join(err, c.Close())
+	m := c.member
+	if err := m.connect(addresses); err != nil {
+		return nil, errors.Join(fmt.Errorf("connect member %d: %w", id, err), c.Close())
 	}
+	m.running.Go(m.apply)
+	m.running.Go(m.run)
 	c.running.Go(c.confirmReads)
-	return c, c.Propose([]byte("first"))
-}
-
-// start opens the members, connects each to the others, and runs them.
-func (c *etcdRaft) start() error {
-	for i := range memberCount {
-		if err := c.add(i); err != nil {
-			return fmt.Errorf("member %d: %w", i+1, err)
-		}
-	}
-	for _, m := range c.members {
-		for _, other := range c.members {
-			if other == m {
-				continue
-			}
-			if err := m.connect(other); err != nil {
-				return fmt.Errorf("connect member %d to %d: %w", m.id, other.id, err)
-			}
-		}
-		m.running.Go(m.apply)
-		m.running.Go(m.run)
-	}
-	return nil
+	return c, nil
 }
 
 func newEtcdReadRound() *etcdReadRound { return &etcdReadRound{done: make(chan struct{})} }
 
-func (c *etcdRaft) AwaitLeader() error { return waitUntil("electing a leader", c.findLeader) }
-
-func (c *etcdRaft) findLeader() error {
-	for _, m := range c.members {
+func (c *etcdRaft) AwaitLeader() error {
+	m := c.member
+	return waitUntil("electing a leader", func() error {
 		if m.leading.Load() {
-			c.leader.Store(m)
 			return nil
 		}
-	}
-	return errors.New("no member is leader")
+		m.inbox.call(func(r *raft.RawNode) { r.TransferLeader(m.id) }) // A follower forwards this to the leader.
+		return errNotLeader
+	})
 }
 
 func (c *etcdRaft) Propose(command []byte) error {
 	for {
-		if c.proposals.propose(command, c.leader.Load()) {
+		if c.proposals.propose(command, c.member) {
 			return nil
 		}
 		c.retries.Add(1)
@@ -114,7 +92,7 @@ func (c *etcdRaft) Query(ctx context.Context) error {
 	if round.err != nil {
 		return round.err
 	}
-	return c.leader.Load().machine.Read()
+	return c.member.machine.Read()
 }
 
 // confirmReads repeatedly requests one read index for all reads that have arrived since the previous request.
@@ -136,7 +114,7 @@ func (c *etcdRaft) confirmReads() {
 }
 
 func (c *etcdRaft) confirm() error {
-	m := c.leader.Load()
+	m := c.member
 	retry := time.NewTicker(500 * time.Millisecond) // A leader change can drop the request.
 	defer retry.Stop()
 	for {
@@ -160,11 +138,8 @@ func (c *etcdRaft) confirm() error {
 
 func (c *etcdRaft) Retries() uint64 { return c.retries.Load() }
 
-func (c *etcdRaft) Close() (err error) {
+func (c *etcdRaft) Close() error {
 	close(c.closed)
 	c.running.Wait()
-	for _, m := range c.members {
-		err = errors.Join(err, m.close())
-	}
-	return err
+	return c.member.close()
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io"
 	"log"
+	"net"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -28,6 +29,7 @@ type etcdMember struct {
 	memory    *raft.MemoryStorage
 	disk      storage.Storage
 	links     map[uint64]*etcdLink // by receiver
+	conns     []net.Conn           // in both directions
 	machine   Tally
 	proposals *etcdProposals
 	reads     chan raft.ReadState
@@ -55,16 +57,17 @@ const (
 	etcdCatchUpEntries  = 5_000
 )
 
-// add opens a member, but does not run it. The raft settings follow https://github.com/etcd-io/etcd/blob/main/contrib/raftexample/raft.go.
+// openMember opens the member, but does not run it. The raft settings follow
+// https://github.com/etcd-io/etcd/blob/main/contrib/raftexample/raft.go.
 // The heartbeat interval of 100 ms and the election timeout of 1 s are what https://etcd.io/docs/v3.6/tuning/
 // recommends for a local network.
-func (c *etcdRaft) add(i int) error {
+func (c *etcdRaft) openMember(dir string, id uint64) error {
 	m := &etcdMember{
-		id: uint64(i + 1), proposals: c.proposals,
+		id: id, proposals: c.proposals,
 		inbox: etcdInbox{wake: make(chan struct{}, 1)}, reads: make(chan raft.ReadState, 16), stop: c.closed, toApply: make(chan etcdApplyWork, 1024),
 		links: map[uint64]*etcdLink{},
 	}
-	err := m.open(memberDir(c.dir, i))
+	err := m.open(dir)
 	if err != nil {
 		return err
 	}
@@ -80,7 +83,7 @@ func (c *etcdRaft) add(i int) error {
 	if err := m.raft.Bootstrap([]raft.Peer{{ID: 1}, {ID: 2}, {ID: 3}}); err != nil {
 		return err
 	}
-	c.members = append(c.members, m)
+	c.member = m
 	return nil
 }
 
@@ -222,8 +225,8 @@ func (m *etcdMember) fail(err error) {
 
 // close waits for the member's goroutines. Close m.stop first.
 func (m *etcdMember) close() (err error) {
-	for _, l := range m.links {
-		l.close()
+	for _, conn := range m.conns {
+		_ = conn.Close() // The measurement has ended, so unsent messages do not matter.
 	}
 	m.running.Wait()
 	if failed := m.failed.Load(); failed != nil {

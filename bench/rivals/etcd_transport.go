@@ -3,19 +3,21 @@ package rivals
 import (
 	"bufio"
 	"encoding/binary"
+	"errors"
 	"io"
 	"net"
 	"slices"
+	"syscall"
 
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 )
 
 // etcdLink carries the messages from one member to another over plain TCP, each after its length. That is faster than
-// the etcd server's transport, which uses HTTP. A link does not reconnect, and its failure fails the cluster.
+// the etcd server's transport, which uses HTTP. A link does not reconnect.
 type etcdLink struct {
-	near, far net.Conn
-	queue     chan *raftpb.Message
+	conn  net.Conn
+	queue chan *raftpb.Message
 }
 
 const (
@@ -23,24 +25,44 @@ const (
 	etcdBufferBytes = 64 << 10
 )
 
-// connect opens the link to another member, and starts its writer and its reader.
-func (m *etcdMember) connect(to *etcdMember) error {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
+// connect opens a link to each other member, and accepts one from each.
+func (m *etcdMember) connect(addresses []string) error {
+	listener, err := net.Listen("tcp", addresses[m.id-1])
 	if err != nil {
 		return err
 	}
-	defer listener.Close() //nolint:errcheck // the accepted connection does not depend on it
-	l := &etcdLink{queue: make(chan *raftpb.Message, etcdQueueLength)}
-	m.links[to.id] = l
-	if l.near, err = net.Dial("tcp", listener.Addr().String()); err != nil {
-		return err
+	defer listener.Close() //nolint:errcheck // the accepted connections do not depend on it
+	for i, address := range addresses {
+		to := uint64(i + 1)
+		if to == m.id {
+			continue
+		}
+		conn, err := Dial(address)
+		if err != nil {
+			return err
+		}
+		l := &etcdLink{conn: conn, queue: make(chan *raftpb.Message, etcdQueueLength)}
+		m.links[to], m.conns = l, append(m.conns, conn)
+		m.running.Go(func() { m.linkEnded(l.write(m.stop)) })
 	}
-	if l.far, err = listener.Accept(); err != nil {
-		return err
+	for range m.links {
+		conn, err := listener.Accept()
+		if err != nil {
+			return err
+		}
+		m.conns = append(m.conns, conn)
+		m.running.Go(func() { m.linkEnded(m.receive(conn)) })
 	}
-	m.running.Go(func() { m.fail(l.write(m.stop)) })
-	m.running.Go(func() { m.fail(l.read(&to.inbox)) })
 	return nil
+}
+
+// linkEnded fails the member, unless the other one has ended. The members close one after another, and the benchmark
+// notices a process that ends too early.
+func (m *etcdMember) linkEnded(err error) {
+	peerEnded := errors.Is(err, io.EOF) || errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET)
+	if !peerEnded {
+		m.fail(err)
+	}
 }
 
 // transmit queues a message. Like every transport of this library, it drops the message if the queue is full.
@@ -69,7 +91,7 @@ func (l *etcdLink) write(stop <-chan struct{}) error {
 			return nil
 		}
 		if len(l.queue) == 0 || len(frames) >= etcdBufferBytes {
-			if _, err := l.near.Write(frames); err != nil {
+			if _, err := l.conn.Write(frames); err != nil {
 				return err
 			}
 			frames = frames[:0]
@@ -77,9 +99,9 @@ func (l *etcdLink) write(stop <-chan struct{}) error {
 	}
 }
 
-// read passes messages to the receiver's loop until the connection ends.
-func (l *etcdLink) read(to *etcdInbox) error {
-	in := bufio.NewReaderSize(l.far, etcdBufferBytes)
+// receive passes messages to the member's loop until the connection ends.
+func (m *etcdMember) receive(conn net.Conn) error {
+	in := bufio.NewReaderSize(conn, etcdBufferBytes)
 	var head [4]byte
 	var body []byte
 	for {
@@ -95,14 +117,6 @@ func (l *etcdLink) read(to *etcdInbox) error {
 		if err := proto.Unmarshal(body, message); err != nil {
 			return err
 		}
-		to.put(func(i *etcdInbox) { i.messages = append(i.messages, message) })
-	}
-}
-
-func (l *etcdLink) close() {
-	for _, conn := range []net.Conn{l.near, l.far} {
-		if conn != nil {
-			_ = conn.Close() // The measurement has ended, so unsent messages do not matter.
-		}
+		m.inbox.put(func(i *etcdInbox) { i.messages = append(i.messages, message) })
 	}
 }

@@ -14,49 +14,36 @@ import (
 	wal "github.com/hashicorp/raft-wal"
 )
 
-// hashicorpRaft is github.com/hashicorp/raft with github.com/hashicorp/raft-wal.
+// hashicorpRaft is a member of github.com/hashicorp/raft with github.com/hashicorp/raft-wal.
 type hashicorpRaft struct {
-	dir       string
-	addresses []string
-	members   []*hashicorpMember
-	leader    atomic.Pointer[hashicorpMember]
-	retries   atomic.Uint64
-}
-
-type hashicorpMember struct {
 	raft      *raft.Raft
 	transport *raft.NetworkTransport
 	wal       *wal.WAL
-	machine   *hashicorpMachine
+	machine   hashicorpMachine
+	retries   atomic.Uint64
+	closed    chan struct{}
 }
 
-// StartHashicorp starts three members of hashicorp/raft below dir.
-func StartHashicorp(dir string) (Cluster, error) {
-	c := &hashicorpRaft{dir: dir}
-	var err error
-	if c.addresses, err = FreeAddresses(memberCount); err != nil {
-		return nil, err
+// StartHashicorp starts one member of hashicorp/raft.
+func StartHashicorp(dir string, addresses []string, id uint64) (Cluster, error) {
+	m := &hashicorpRaft{closed: make(chan struct{})}
+	if err := m.start(MemberDir(dir, id), addresses[id-1], addresses); err != nil {
+		return nil, errors.Join(fmt.Errorf("member %d: %w", id, err), m.Close())
 	}
-	for i := range memberCount {
-		if err := c.start(i); err != nil {
-			return nil, errors.Join(fmt.Errorf("member %d: %w", i+1, err), c.Close())
-		}
+	if id != callingMember {
+		go m.passLeadershipTo(addresses[callingMember-1])
 	}
-	if err := c.AwaitLeader(); err != nil {
-		return nil, errors.Join(err, c.Close())
-	}
-	return c, c.Propose([]byte("first"))
+	return m, nil
 }
 
-// start starts member i. The settings are those of https://pkg.go.dev/github.com/hashicorp/raft#DefaultConfig, except
+// start opens the member. The settings are those of https://pkg.go.dev/github.com/hashicorp/raft#DefaultConfig, except
 // for the batching options in https://pkg.go.dev/github.com/hashicorp/raft#Config. BatchApplyCh is on, and
 // MaxAppendEntries is at its maximum; without that, 2,048 clients reach a fifth of the throughput. A cache in front of
 // the log holds all commands in flight (https://pkg.go.dev/github.com/hashicorp/raft#LogCache). The log is raft-wal
 // with its defaults, which syncs once per append (https://pkg.go.dev/github.com/hashicorp/raft-wal).
-func (c *hashicorpRaft) start(i int) (err error) {
-	m := &hashicorpMember{machine: &hashicorpMachine{}}
-	config, dir := raft.DefaultConfig(), memberDir(c.dir, i)
-	config.LocalID = raft.ServerID(c.addresses[i])
+func (m *hashicorpRaft) start(dir, own string, addresses []string) (err error) {
+	config := raft.DefaultConfig()
+	config.LocalID = raft.ServerID(own)
 	config.Logger = hclog.NewNullLogger()
 	config.BatchApplyCh = true
 	config.MaxAppendEntries = 1024
@@ -66,7 +53,6 @@ func (c *hashicorpRaft) start(i int) (err error) {
 	if m.wal, err = wal.Open(filepath.Join(dir, "log"), wal.WithLogger(config.Logger)); err != nil {
 		return err
 	}
-	c.members = append(c.members, m)
 	cached, err := raft.NewLogCache(8192, m.wal)
 	if err != nil {
 		return err
@@ -75,71 +61,84 @@ func (c *hashicorpRaft) start(i int) (err error) {
 	if err != nil {
 		return err
 	}
-	if m.transport, err = raft.NewTCPTransport(c.addresses[i], nil, 3, startTimeout, io.Discard); err != nil {
+	if m.transport, err = raft.NewTCPTransport(own, nil, 3, startTimeout, io.Discard); err != nil {
 		return err
 	}
 	var founders raft.Configuration
-	for _, a := range c.addresses {
+	for _, a := range addresses {
 		founders.Servers = append(founders.Servers, raft.Server{ID: raft.ServerID(a), Address: raft.ServerAddress(a)})
 	}
 	if err := raft.BootstrapCluster(config, cached, m.wal, snapshots, m.transport, founders); err != nil {
 		return err
 	}
-	m.raft, err = raft.NewRaft(config, m.machine, cached, m.wal, snapshots, m.transport)
+	m.raft, err = raft.NewRaft(config, &m.machine, cached, m.wal, snapshots, m.transport)
 	return err
 }
 
-func (c *hashicorpRaft) AwaitLeader() error { return waitUntil("electing a leader", c.findLeader) }
-
-func (c *hashicorpRaft) findLeader() error {
-	for _, m := range c.members {
-		if m.raft.State() == raft.Leader {
-			c.leader.Store(m)
-			return nil
+// passLeadershipTo transfers leadership whenever this member has it, because only a leader can request a transfer.
+func (m *hashicorpRaft) passLeadershipTo(address string) {
+	for {
+		select {
+		case <-m.raft.LeaderCh():
+		case <-m.closed:
+			return
+		}
+		for m.raft.State() == raft.Leader {
+			transfer := m.raft.LeadershipTransferToServer(raft.ServerID(address), raft.ServerAddress(address))
+			if err := transfer.Error(); err != nil {
+				fmt.Fprintln(os.Stderr, "retrying the transfer of leadership:", err)
+			}
 		}
 	}
-	return errors.New("no member is leader")
 }
 
-// callLeader calls do on the leader, and retries after each leader change.
-func (c *hashicorpRaft) callLeader(do func(*raft.Raft) error) error {
+func (m *hashicorpRaft) AwaitLeader() error {
+	return waitUntil("electing a leader", func() error {
+		if m.raft.State() != raft.Leader {
+			return errNotLeader
+		}
+		return nil
+	})
+}
+
+// asLeader waits for a call, and repeats it after each change of the leader.
+func (m *hashicorpRaft) asLeader(call func() raft.Future) error {
 	for {
-		err := do(c.leader.Load().raft)
+		err := call().Error()
 		if !errors.Is(err, raft.ErrNotLeader) && !errors.Is(err, raft.ErrLeadershipLost) {
 			return err
 		}
-		c.retries.Add(1)
-		if err := c.AwaitLeader(); err != nil {
+		m.retries.Add(1)
+		if err := m.AwaitLeader(); err != nil {
 			return err
 		}
 	}
 }
 
-func (c *hashicorpRaft) Propose(command []byte) error {
-	return c.callLeader(func(leader *raft.Raft) error { return leader.Apply(command, 0).Error() })
+func (m *hashicorpRaft) Propose(command []byte) error {
+	return m.asLeader(func() raft.Future { return m.raft.Apply(command, 0) })
 }
 
 // Query confirms the leader and reads its state: https://pkg.go.dev/github.com/hashicorp/raft#Raft.VerifyLeader
 // That call takes no deadline.
-func (c *hashicorpRaft) Query(_ context.Context) error {
-	return c.callLeader(func(leader *raft.Raft) error {
-		if err := leader.VerifyLeader().Error(); err != nil {
-			return err
-		}
-		return c.leader.Load().machine.Read()
-	})
+func (m *hashicorpRaft) Query(_ context.Context) error {
+	if err := m.asLeader(m.raft.VerifyLeader); err != nil {
+		return err
+	}
+	return m.machine.Read()
 }
 
-func (c *hashicorpRaft) Retries() uint64 { return c.retries.Load() }
+func (m *hashicorpRaft) Retries() uint64 { return m.retries.Load() }
 
-func (c *hashicorpRaft) Close() (err error) {
-	for _, m := range c.members {
-		if m.raft != nil {
-			err = errors.Join(err, m.raft.Shutdown().Error())
-		}
-		if m.transport != nil {
-			err = errors.Join(err, m.transport.Close())
-		}
+func (m *hashicorpRaft) Close() (err error) {
+	close(m.closed)
+	if m.raft != nil {
+		err = m.raft.Shutdown().Error()
+	}
+	if m.transport != nil {
+		err = errors.Join(err, m.transport.Close())
+	}
+	if m.wal != nil {
 		err = errors.Join(err, m.wal.Close())
 	}
 	return err
