@@ -79,14 +79,18 @@ const (
 	idleYieldsMax = 32
 )
 
-// yieldToCallers yields the processor, so that the callers that a job has answered can add commands to the next batch. For a few
-// callers it yields once. For many callers it yields repeatedly, but only if the next batch is waiting for them.
+// yieldToCallers yields the processor, so that the callers that a job has answered can add commands to the next batch. If that
+// batch is waiting for them, it yields until they have. One yield is not enough even for two callers, because another
+// processor may still be running one of them.
 func (g *group) yieldToCallers(j *applyJob) {
 	callers := len(j.batch.Waiters)
-	if callers > 1 && callers <= callersPerYield {
-		runtime.Gosched()
+	if callers <= 1 {
+		return
 	}
-	if callers <= callersPerYield || !j.awaited {
+	if !j.awaited {
+		if callers <= callersPerYield {
+			runtime.Gosched()
+		}
 		return
 	}
 	queued := g.inbox.proposalCount()
