@@ -81,14 +81,6 @@ func (p *pendingReads) checkLease(now time.Duration, lease *cachedLease) (raft.I
 	return lease.index, lease.valid
 }
 
-// awaitsQuorum reports whether this leader is waiting for a heartbeat round on behalf of reads. New linearizable reads
-// need the following round, so they need not wake the group. A heartbeat response or the next heartbeat causes a turn.
-// The result is false while rounds overlap.
-func (p *pendingReads) awaitsQuorum() bool {
-	leads := p.r.role == raft.RoleLeader && p.r.stopErr == nil
-	return leads && len(p.unconfirmed) > 0 && !p.r.node.OverlapsReadRounds()
-}
-
 // waitsAboveCommit reports whether a read waits for an entry that this server does not know to be committed. This can
 // happen because the heartbeat that confirms a read reports a commit index no higher than what the follower had
 // acknowledged when the round began.

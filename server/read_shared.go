@@ -3,6 +3,8 @@ package server
 import (
 	"context"
 	"fmt"
+
+	"github.com/oarlock/oarlock/raft"
 )
 
 // sharedRead is one barrier for all callers of Query that arrive between two turns. They need the same confirmation, so
@@ -43,7 +45,14 @@ func (b *inbox) joinSharedRead() (_ *sharedRead, wake bool, err error) {
 	b.pending.sharedRead = &sharedRead{answered: make(chan struct{})}
 	q.done = b.pending.sharedRead
 	b.pending.queries = append(b.pending.queries, q)
-	return b.pending.sharedRead, !b.holdsReads, nil
+	return b.pending.sharedRead, !b.readHold.includes(&q), nil
+}
+
+// CountRead counts a linearizable read that the server does not see, because it shares another's query.
+func (p placement) CountRead(id raft.GroupID) {
+	if g := p.s.group(id); g != nil {
+		g.replica.readCounts.levels[raft.Linearizable].Add(1)
+	}
 }
 
 // canShareRead reports whether a query is valid and linearizable, and may run on its caller's goroutine.

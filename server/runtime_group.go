@@ -149,7 +149,7 @@ func (g *group) runTurn() {
 	in.wall, in.busy = g.s.wallTime(), g.s.scheduler.hasBacklog.Load()
 	work, after := g.replica.turn(g.s.clock.Now(), in)
 	g.publishLag(&after)
-	if g.inbox.setHoldsReads(after.holdsReads) {
+	if g.inbox.setReadHold(after.readHold) {
 		g.wake()
 	}
 	if g.inbox.finishTurn(after.holdsProposals, in) {
