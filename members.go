@@ -12,7 +12,7 @@ import (
 func ParseMembers(list string) ([]Member, error) { return launch.ParseMembers(list) }
 
 // Add admits servers that wait in [Run], and returns when they vote. Each member needs its ID and its Address. Any node of
-// the cluster can make the call, and it is safe to repeat. Concurrent calls wait for each other. A spare becomes a
+// the cluster can make the call, and it is safe to repeat. Concurrent calls take turns. A spare becomes a
 // learner, and so does a server of a cluster that has shards and five voters.
 //
 // Each member that answers must have Options.NoBootstrap, or list the new servers. Members that do not answer are logged.

@@ -3,6 +3,7 @@ package oarlock
 import (
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	mathrand "math/rand/v2"
 	"sync"
@@ -31,6 +32,16 @@ func NotYet(topics ...string) error { return statemachine.NotYet(topics...) }
 // Read sees only Options.Machine, never a shard, and logs one warning if the model also runs as a shard. To read a
 // shard, use NewQuery.
 func (m *Model[S, C, R]) Read(ctx context.Context, node *Node, read func(state S), consistency ...Consistency) error {
+	// A machine that wraps the model's must see a query for each call, so its calls form no batches.
+	machine, isUnwrapped := node.machine.(*modelMachine[S, C, R])
+	isLinearizable := len(consistency) == 0 || len(consistency) == 1 && consistency[0] == Consistency{}
+	if isUnwrapped && machine.model == m && isLinearizable {
+		machine.batches.readers.Add(1)
+		defer machine.batches.readers.Add(-1)
+		if err := machine.readInBatch(ctx, node, read); !errors.Is(err, errNotBatched) {
+			return err
+		}
+	}
 	return m.reads.run(ctx, node, consistency, func(state S) error {
 		read(state)
 		return nil

@@ -22,8 +22,9 @@ import (
 // Restore with a snapshot of the empty state, taken before the first command. If that is not possible, the node stops,
 // and replaces the store at its next start.
 type Node struct {
-	node   *node.Node
-	logger *slog.Logger
+	node    *node.Node
+	logger  *slog.Logger
+	machine StateMachine // Options.Machine
 }
 
 // newNode checks the options that only this package understands, and then calls start.
@@ -37,7 +38,7 @@ func newNode(o Options, start func(launch.Options) (*node.Node, error)) (*Node, 
 	if err != nil {
 		return nil, withGroupAdvice(err)
 	}
-	return &Node{node: started, logger: l.Node.Logger}, nil
+	return &Node{node: started, logger: l.Node.Logger, machine: o.Machine}, nil
 }
 
 // withGroupAdvice appends a hint about which options to set if err matches ErrSeveralGroups.

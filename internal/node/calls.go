@@ -47,6 +47,9 @@ func (n *Node) Query(ctx context.Context, query []byte, consistency ...raft.Cons
 	}
 }
 
+// CountRead adds a linearizable read that shares another's query to the server's status.
+func (n *Node) CountRead() { n.Server().InternalPlacement().CountRead(raft.DefaultGroup) }
+
 // awaitQueryRetry waits until a query that has failed with err may be repeated, or returns the caller's error.
 func (n *Node) awaitQueryRetry(ctx context.Context, run *serverRun, delay time.Duration, err error) error {
 	switch {

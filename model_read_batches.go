@@ -1,0 +1,168 @@
+package oarlock
+
+import (
+	"context"
+	"errors"
+	"runtime"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// Many simultaneous calls of Model.Read form a batch, whose one query runs their functions in turn
+// (design/reads.md#batches-of-a-model). If anything unusual happens, the remaining calls send their own queries. So waiting,
+// retries and errors have one implementation.
+
+const (
+	// batchedReadersMin is the number of calls in flight from which a batch saves more than its goroutine costs.
+	batchedReadersMin = 64
+	// readBatchTimeMax is how long a batch's query may begin functions. Commands wait for it, and a function may hang.
+	readBatchTimeMax = 5 * time.Millisecond
+	// readBatchPause is how long no batch forms after one has taken too long, because its remaining calls needed a second round.
+	readBatchPause = time.Second
+)
+
+// errNotBatched means that a call must send its own query.
+var errNotBatched = errors.New("no batch has answered the call")
+
+// readBatches collects the linearizable calls of Model.Read on one node.
+type readBatches[S any] struct {
+	readers atomic.Int32 // the calls in flight
+	paused  atomic.Bool
+	unused  sync.Pool // of *batchedRead[S]
+
+	mu   sync.Mutex
+	open *readBatch[S] // the batch that calls can join, or nil
+}
+
+// A readBatch is closed before its query begins, because a confirmation that began before a call proves nothing about it.
+type readBatch[S any] struct {
+	calls     []*batchedRead[S]  // guarded by readBatches.mu until the batch is closed
+	cancelled int                // the calls whose context has ended; guarded by readBatches.mu
+	cancel    context.CancelFunc // ends the query
+
+	// taken is the number of calls that have begun or were dismissed. The goroutine that takes a call sends its outcome.
+	taken  atomic.Int64
+	failed *batchedRead[S] // the call whose function has ended the query with an error or a panic
+}
+
+type batchedRead[S any] struct {
+	mu      sync.Mutex // held while read runs, because it may write to the caller's variables
+	read    func(S)    // nil once the call's context has ended
+	outcome chan error // has space for the only outcome
+}
+
+// readInBatch runs a function in a batch. Its error is errNotBatched if few calls are in flight, or if the batch has not
+// answered this one.
+func (m *modelMachine[S, C, R]) readInBatch(ctx context.Context, node *Node, read func(S)) error {
+	b := &m.batches
+	if b.readers.Load() < batchedReadersMin || b.paused.Load() || ctx.Err() != nil {
+		return errNotBatched
+	}
+	call, ok := b.unused.Get().(*batchedRead[S])
+	if !ok {
+		call = &batchedRead[S]{outcome: make(chan error, 1)}
+	}
+	call.read = read
+	batch := m.joinBatch(node, call)
+	select {
+	case err := <-call.outcome:
+		call.read = nil
+		b.unused.Put(call)
+		return err
+	case <-ctx.Done():
+		b.leave(batch, call)
+		return errNotBatched // The call's own query fails at once, and with the usual error.
+	}
+}
+
+// joinBatch adds a call to the open batch, or to a new one.
+func (m *modelMachine[S, C, R]) joinBatch(node *Node, call *batchedRead[S]) *readBatch[S] {
+	b := &m.batches
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.open == nil {
+		ctx, cancel := context.WithCancel(context.Background())
+		b.open = &readBatch[S]{calls: make([]*batchedRead[S], 0, batchedReadersMin), cancel: cancel}
+		go m.sendBatch(ctx, node, b.open) // A caller could not return while another's function runs.
+	}
+	b.open.calls = append(b.open.calls, call)
+	return b.open
+}
+
+// leave ensures that the function of a call neither runs nor will run. The last call to leave ends the query.
+func (b *readBatches[S]) leave(batch *readBatch[S], call *batchedRead[S]) {
+	call.mu.Lock()
+	call.read = nil
+	call.mu.Unlock()
+
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	batch.cancelled++
+	if batch.cancelled == len(batch.calls) {
+		batch.cancel()
+	}
+}
+
+// sendBatch closes the open batch, and sends its query.
+func (m *modelMachine[S, C, R]) sendBatch(ctx context.Context, node *Node, batch *readBatch[S]) {
+	defer batch.cancel()
+	runtime.Gosched() // Let the runnable callers join.
+	m.batches.mu.Lock()
+	m.batches.open = nil
+	m.batches.mu.Unlock()
+
+	err := m.model.reads.run(ctx, node, nil, func(state S) error { return m.runBatch(node, batch, state) })
+	if batch.failed != nil {
+		if err == nil { // The node has repeated the query after a refusal, and so has lost the function's error.
+			err = errNotBatched
+		}
+		batch.failed.outcome <- err
+	}
+	batch.dismissRest()
+}
+
+// runBatch runs in the batch's query. Each call returns as soon as its own function has, even if the next one hangs.
+func (m *modelMachine[S, C, R]) runBatch(node *Node, batch *readBatch[S], state S) error {
+	if batch.failed != nil {
+		return nil
+	}
+	overtime := time.AfterFunc(readBatchTimeMax, func() {
+		m.batches.paused.Store(true)
+		time.AfterFunc(readBatchPause, func() { m.batches.paused.Store(false) })
+		batch.dismissRest()
+	})
+	defer overtime.Stop()
+	for {
+		i := int(batch.taken.Add(1)) - 1
+		if i >= len(batch.calls) {
+			return nil
+		}
+		if i > 0 { // The server has counted the query itself.
+			node.node.CountRead()
+		}
+		call := batch.calls[i]
+		batch.failed = call // This stays if the function panics.
+		if err := m.state.UseTables(false, func() error { return call.run(state) }); err != nil {
+			return err
+		}
+		batch.failed = nil
+		call.outcome <- nil
+	}
+}
+
+func (r *batchedRead[S]) run(state S) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.read != nil {
+		r.read(state)
+	}
+	return nil
+}
+
+// dismissRest makes the calls that have not begun send their own queries.
+func (b *readBatch[S]) dismissRest() {
+	for i := int(b.taken.Swap(int64(len(b.calls)))); i < len(b.calls); i++ {
+		b.calls[i].outcome <- errNotBatched
+	}
+}
