@@ -97,8 +97,8 @@ func (n *Node) notifyIfRemoved(m *Message) {
 }
 
 // needsRemovalProbe reports whether this server must ask if it is still a member when it has no leader. That applies to
-// servers that start no elections: learners, former voters, witnesses, and servers that wait for a snapshot. Without
-// asking, they would never learn that they were removed while they were down.
+// servers that normally start no elections: learners, former voters, witnesses, and servers that wait for a snapshot.
+// Without asking, they would never learn that they were removed while they were down.
 func (n *Node) needsRemovalProbe() bool {
 	if !n.bootstrapped || n.hardState.Lost {
 		return false

@@ -286,7 +286,8 @@ func (n *Node) InstallFailed(now time.Duration, meta SnapshotMeta, spoilt bool) 
 }
 
 // Offered returns the indexes of the snapshots that members still have to fetch, at most one for each member. alive is a
-// timeout: members that have not answered within it are ignored. Keep the files of these snapshots, however old they are.
+// timeout: members that have not answered within it are ignored, unless their download is making progress. Keep the files of
+// these snapshots, however old they are.
 func (n *Node) Offered(now, alive time.Duration) (indexes []Index) {
 	for _, p := range n.leadership.progress {
 		if p.state == ProgressSnapshot && p.isAlive(now, alive) {
@@ -294,9 +295,9 @@ func (n *Node) Offered(now, alive time.Duration) (indexes []Index) {
 			continue
 		}
 		// A member can also download a snapshot while it receives entries, or while it sends no responses.
-		stillAsks := p.need.index != 0
+		hasOnDemandRequest := p.need.index != 0 // Only a group with SnapshotsOnDemand sets this index.
 		hasBytesLeft := p.need.offset < p.need.snapshot.Size
-		needsFile := stillAsks || hasBytesLeft
+		needsFile := hasOnDemandRequest || hasBytesLeft
 		if n.isDownloading(p) && needsFile {
 			indexes = append(indexes, p.need.snapshot.Index)
 		}

@@ -82,5 +82,8 @@ func (n *Node) keepsAsWitness(meta SnapshotMeta) bool {
 	if !n.config.Witness || n.role == RoleLeader {
 		return false
 	}
-	return meta.Index > n.snapshot.Index || n.wantsSnapshot(meta)
+	isNewer := meta.Index > n.snapshot.Index
+	// A requested snapshot may have the pointer's own index, but never a lower one. Installing it ends the request.
+	isRequested := n.wantsSnapshot(meta)
+	return isNewer || isRequested
 }
