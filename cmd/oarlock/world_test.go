@@ -15,9 +15,8 @@ import (
 // TestWholeProductKeepsItsPromises is here because no other package can call the command. scripts/world.sh runs it.
 func TestWholeProductKeepsItsPromises(t *testing.T) {
 	stdout, stderr, dataOut = world.Output{}, world.Output{}, world.Output{}
-	command := world.Command{Run: execute, Timeouts: map[string]time.Duration{}}
-	collectTimeouts(t, newRoot(), command.Timeouts)
-	world.Test(t, command)
+	collectTimeouts(t, newRoot(), world.DefaultTimeouts)
+	world.Test(t, execute)
 }
 
 // collectTimeouts records the default of --timeout for a command and its subcommands.

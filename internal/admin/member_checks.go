@@ -21,7 +21,7 @@ func (a *Admin) checkChange(ctx context.Context, census groupCensus, change raft
 	case census.catalog && a.ChosenGroup() >= catalog.Group:
 		return nil, errCatalogOwns(a.ChosenGroup())
 	case census.catalog && !change.Forced && slices.ContainsFunc(change.Changes, losesStore):
-		return a.shardsRefusal(ctx, change, o)
+		return a.ShardsRefusal(ctx, change, o)
 	}
 	return nil, nil
 }
@@ -37,8 +37,8 @@ func losesStore(c raft.Change) bool {
 	return c.Kind == raft.ChangeRemove || c.Kind == raft.ChangeReplace
 }
 
-// shardsRefusal returns why a change of the default group would harm the shards, or nil. err is set if the check itself failed.
-func (a *Admin) shardsRefusal(ctx context.Context, change raft.MembershipChange, o AllGroupsOptions) (refusal, err error) {
+// ShardsRefusal returns why a change of the default group would harm the shards, or nil. err is set if the check itself failed.
+func (a *Admin) ShardsRefusal(ctx context.Context, change raft.MembershipChange, o AllGroupsOptions) (refusal, err error) {
 	ctx, cancel := a.group(catalog.Group).Servers().LimitStep(ctx, 2*groupsWaitMax+o.RetryTime)
 	defer cancel()
 	refusal = o.repeat(ctx, func() error {

@@ -16,7 +16,7 @@ import (
 
 // launch starts the oarlock command on m.
 func (w *world) launch(m *virtual.Machine, name string, args ...string) *virtual.Process {
-	return m.Start(name, func() int { return w.command.Run(args) })
+	return m.Start(name, func() int { return w.command(args) })
 }
 
 func (w *world) begin(args ...string) *virtual.Process {
@@ -59,7 +59,7 @@ func (w *world) try(args ...string) (output string, err error) {
 // outlasts its default --timeout only counts as late.
 func (w *world) tryPatiently(args ...string) (output string, err error) {
 	task := taskOf(args)
-	usual, hasTimeout := w.command.Timeouts[task]
+	usual, hasTimeout := DefaultTimeouts[task]
 	limitsOneServer := task == "oarlock status" || task == "oarlock join" // They would wait that long for a stopped server.
 	if !hasTimeout || limitsOneServer || usual >= w.taskMax() || slices.Contains(args, "--timeout") {
 		return w.try(args...)

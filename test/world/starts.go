@@ -77,7 +77,7 @@ func (w *world) serve(s *server) (status int) {
 		args = []string{"node", s.podFile(), "0"}
 	}
 	w.namePod(s)
-	return w.command.Run(append(args, fmt.Sprint("--witness=", s.isWitness())))
+	return w.command(append(args, fmt.Sprint("--witness=", s.isWitness())))
 }
 
 // startNode starts the node of a program, whose own options adjust sets.

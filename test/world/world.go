@@ -21,13 +21,12 @@ import (
 	"github.com/oarlock/oarlock/test/world/internal/virtual"
 )
 
-// Command is the oarlock command.
-type Command struct {
-	// Run runs a command line, and returns its exit status.
-	Run func(args []string) int
-	// Timeouts has the default of --timeout for each subcommand that has one, by its name, such as "oarlock member add".
-	Timeouts map[string]time.Duration
-}
+// Command runs the oarlock command, and returns its exit status.
+type Command func(args []string) int
+
+// DefaultTimeouts has the default of --timeout for each subcommand that has one, by its name, such as "oarlock member add".
+// Fill it before you call Test.
+var DefaultTimeouts = map[string]time.Duration{}
 
 // Output is the writer that the command must print to. It collects the text separately for each virtual process.
 type Output = virtual.Output

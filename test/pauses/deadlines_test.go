@@ -1,4 +1,4 @@
-package admin_test
+package pauses
 
 import (
 	"context"
@@ -49,7 +49,10 @@ var limitedSteps = map[string]limitedStep{
 		_, _, err := a.ApplicationGroups(ctx)
 		return err
 	}},
-	"check of the shards": {20 * time.Second, true, func(ctx context.Context, a *admin.Admin) error { return a.CheckShards(ctx) }},
+	"check of the shards": {20 * time.Second, true, func(ctx context.Context, a *admin.Admin) error {
+		_, err := a.ShardsRefusal(ctx, raft.MembershipChange{}, admin.AllGroupsOptions{})
+		return err
+	}},
 	"set with missing shards": {time.Minute, true, func(ctx context.Context, a *admin.Admin) error {
 		return a.CreateMissingSet(ctx, catalog.Create{}, true)
 	}},
