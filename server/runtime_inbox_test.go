@@ -2,6 +2,7 @@ package server
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -33,4 +34,23 @@ func TestInboxDropsReferencesToHandledRequests(t *testing.T) {
 	}
 	require.Len(t, b.pending.proposals, 2)
 	require.NotNil(t, b.pending.proposals[1].Command)
+}
+
+// busyClock advances between two readings as if other goroutines had used a whole time slice.
+type busyClock struct {
+	Clock
+	readings int
+}
+
+func (c *busyClock) Now() time.Duration {
+	c.readings++
+	return time.Duration(c.readings) * 10 * time.Millisecond
+}
+
+func TestJobQueueYieldsOnlyOnceIfTheProcessorsAreBusy(t *testing.T) {
+	for _, callers := range []int{2, 16, 100} {
+		clock := &busyClock{}
+		newInbox(nil, nil).yieldForProposals(callers, clock)
+		require.Equal(t, 2, clock.readings, "one before the yield, and one after it")
+	}
 }

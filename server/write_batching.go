@@ -75,8 +75,11 @@ const (
 	// callersPerYield is about how many goroutines the scheduler runs before it resumes one that has yielded.
 	callersPerYield = 32
 	// idleYieldsMax is the number of consecutive yields without a new proposal after which yieldToCallers returns. They
-	// take a few microseconds.
+	// take a few microseconds if the processors are idle.
 	idleYieldsMax = 32
+	// yieldTimePerCaller limits the time of all yields together. If the host program keeps the processors busy, each takes
+	// 10 ms or more, and commands and reads wait meanwhile.
+	yieldTimePerCaller = 50 * time.Microsecond
 )
 
 // yieldToCallers yields the processor, so that the callers that a job has answered can add commands to the next batch. If that
@@ -93,11 +96,21 @@ func (g *group) yieldToCallers(j *applyJob) {
 		}
 		return
 	}
-	queued := g.inbox.proposalCount()
-	for enough, idle := queued+callers, 0; queued < enough && idle < idleYieldsMax; idle++ {
+	g.inbox.yieldForProposals(callers, g.s.clock)
+}
+
+// yieldForProposals yields at least once, and until that many more proposals have arrived or a limit is reached.
+func (b *inbox) yieldForProposals(callers int, clock Clock) {
+	queued := b.proposalCount()
+	enough := queued + callers
+	deadline := clock.Now() + time.Duration(callers)*yieldTimePerCaller
+	for idle := 0; queued < enough && idle < idleYieldsMax; idle++ {
 		runtime.Gosched()
-		if now := g.inbox.proposalCount(); now > queued {
-			queued, idle = now, 0
+		if clock.Now() >= deadline {
+			return
+		}
+		if count := b.proposalCount(); count > queued {
+			queued, idle = count, 0
 		}
 	}
 }
