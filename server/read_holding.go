@@ -61,8 +61,9 @@ func (b *inbox) setReadHold(hold readHold) (wake bool) {
 // their confirmation, the callers whom it answers would just miss it, and each read would wait for two. The caller holds mu.
 func (b *inbox) keepReads(in *inputs) {
 	mayFinishConfirmation := b.readHold != holdNoReads && len(in.Messages) > 0
-	isLastTurn := b.closed != nil // It must fail all reads.
-	if !mayFinishConfirmation || isLastTurn {
+	isLastTurn := b.closed != nil        // It must fail all reads.
+	lacksSpace := b.blockedReceivers > 0 // Entries wait until the inbox is empty.
+	if !mayFinishConfirmation || isLastTurn || lacksSpace {
 		return
 	}
 	// Many callers are limited by the processor, and are better pipelined.
