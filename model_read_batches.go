@@ -7,6 +7,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/oarlock/oarlock/internal/wire"
 )
 
 // Many simultaneous calls of Model.Read form a batch, whose one query runs their functions in turn
@@ -112,9 +114,13 @@ func (m *modelMachine[S, C, R]) sendBatch(ctx context.Context, node *Node, batch
 	m.batches.open = nil
 	m.batches.mu.Unlock()
 
-	err := m.model.reads.run(ctx, node, nil, func(state S) error { return m.runBatch(node, batch, state) })
+	query := &localRead[S]{read: func(state S) error { return m.runBatch(node, batch, state) }}
+	m.model.reads.add(query)
+	err := node.node.QueryOnce(ctx, query.key[:]) // The calls retry by themselves, so that their errors name the refusal.
+	m.model.reads.end(query)
 	if batch.failed != nil {
-		if err == nil { // The node has repeated the query after a refusal, and so has lost the function's error.
+		isOwnError := errors.Is(err, wire.ErrQuery) // The server may also have refused the query while the function ran.
+		if !isOwnError {
 			err = errNotBatched
 		}
 		batch.failed.outcome <- err
@@ -124,9 +130,6 @@ func (m *modelMachine[S, C, R]) sendBatch(ctx context.Context, node *Node, batch
 
 // runBatch runs in the batch's query. Each call returns as soon as its own function has, even if the next one hangs.
 func (m *modelMachine[S, C, R]) runBatch(node *Node, batch *readBatch[S], state S) error {
-	if batch.failed != nil {
-		return nil
-	}
 	overtime := time.AfterFunc(readBatchTimeMax, func() {
 		m.batches.paused.Store(true)
 		time.AfterFunc(readBatchPause, func() { m.batches.paused.Store(false) })

@@ -93,12 +93,7 @@ func (l *localReads[S]) run(ctx context.Context, node *Node, consistency []Consi
 	}
 	r := &localRead[S]{read: read}
 	l.add(r)
-	defer func() {
-		l.remove(r)
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		r.read = nil
-	}()
+	defer l.end(r)
 	if _, err := node.Query(ctx, r.key[:], consistency...); err != nil {
 		return err
 	}
@@ -123,6 +118,14 @@ func (l *localReads[S]) add(r *localRead[S]) {
 	}
 	_, _ = l.random.Read(r.key[copy(r.key[:], localReadMark):]) // This never fails either.
 	l.pending[r.key] = r
+}
+
+// end waits for a call's callback if it is running, and ensures that it never runs afterwards.
+func (l *localReads[S]) end(r *localRead[S]) {
+	l.remove(r)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.read = nil
 }
 
 func (l *localReads[S]) remove(r *localRead[S]) {

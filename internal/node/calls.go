@@ -47,6 +47,19 @@ func (n *Node) Query(ctx context.Context, query []byte, consistency ...raft.Cons
 	}
 }
 
+// QueryOnce makes one attempt of a linearizable Query.
+func (n *Node) QueryOnce(ctx context.Context, query []byte) error {
+	run := n.current.Load()
+	if run.waiting.Load() {
+		return errWaiting
+	}
+	if _, err := run.Query(ctx, raft.DefaultGroup, query); err != nil {
+		return err
+	}
+	run.markCaughtUp()
+	return nil
+}
+
 // CountRead adds a linearizable read that shares another's query to the server's status.
 func (n *Node) CountRead() { n.Server().InternalPlacement().CountRead(raft.DefaultGroup) }
 

@@ -1,9 +1,11 @@
 package oarlock_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"math/rand/v2"
+	"runtime/debug"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -20,6 +22,9 @@ import (
 
 // crowd is a number of readers of whom most must form batches.
 const crowd = 200
+
+// isInBatch reports whether the running function of a Read shares a query. Without it, the tests could pass without a batch.
+func isInBatch() bool { return bytes.Contains(debug.Stack(), []byte(".runBatch")) }
 
 func startReadyNode(t *testing.T, machine oarlock.StateMachine) *oarlock.Node {
 	n, err := oarlock.Create(testOptions(t, t.TempDir(), 1, freeAddress(t), machine))
@@ -55,7 +60,8 @@ func TestSimultaneousReadsKeepTheirOwnOutcomes(t *testing.T) {
 	ctx, m, seed := testcluster.Context(t), wordsModel(), testcluster.Seed(t)
 	leader, follower := startWithFollower(t, m)
 	const writes = 40
-	var acknowledged, panics atomic.Int64
+	var acknowledged, panics, batchedPanics atomic.Int64
+	isDone := func() bool { return acknowledged.Load() >= writes && batchedPanics.Load() > 0 || t.Failed() }
 
 	readOnce := func(random *rand.Rand) {
 		own, cancel := context.WithCancel(ctx)
@@ -68,11 +74,14 @@ func TestSimultaneousReadsKeepTheirOwnOutcomes(t *testing.T) {
 		var runs atomic.Int32
 		err := m.Read(own, follower, func(counts map[string]int) {
 			seen = counts["word"]
-			assert.EqualValues(t, 1, runs.Add(1), "a function runs at most once, and never after its call")
-			if mustPanic {
+			if mustPanic { // It may run again, if the server refuses its query meanwhile.
 				panics.Add(1)
+				if isInBatch() {
+					batchedPanics.Add(1)
+				}
 				panic("a mistake")
 			}
+			assert.EqualValues(t, 1, runs.Add(1), "a function runs at most once, and never after its call")
 		})
 		ran := runs.Add(1) == 2
 		switch {
@@ -88,12 +97,12 @@ func TestSimultaneousReadsKeepTheirOwnOutcomes(t *testing.T) {
 	var readers sync.WaitGroup
 	for reader := range uint64(crowd) {
 		readers.Go(func() {
-			for random := rand.New(rand.NewPCG(seed, reader)); acknowledged.Load() < writes && !t.Failed(); {
+			for random := rand.New(rand.NewPCG(seed, reader)); !isDone(); {
 				readOnce(random)
 			}
 		})
 	}
-	for acknowledged.Load() < writes && !t.Failed() {
+	for !isDone() {
 		_, err := m.Propose(ctx, leader, "word")
 		assert.NoError(t, err)
 		acknowledged.Add(1)
@@ -110,15 +119,17 @@ func TestBlockedReadKeepsNoOtherCallWaitingForItsBatch(t *testing.T) {
 	n := startReadyNode(t, m.New())
 	ctx, cancel := context.WithCancel(testcluster.Context(t))
 	defer cancel()
-	const blocked = 2000 // the number of the call whose function blocks
+	const earlyCalls = 2000
 	var began, succeeded, cancelled atomic.Int64
+	var blocked atomic.Int64 // the number of the call whose function blocks
 	unblock := make(chan struct{})
 	var readers sync.WaitGroup
 	for range crowd {
 		readers.Go(func() {
 			for {
 				err := m.Read(ctx, n, func(map[string]int) {
-					if began.Add(1) == blocked {
+					if number := began.Add(1); number > earlyCalls && number%7 == 0 && isInBatch() {
+						blocked.Store(number)
 						<-unblock
 					}
 				})
@@ -130,14 +141,45 @@ func TestBlockedReadKeepsNoOtherCallWaitingForItsBatch(t *testing.T) {
 			}
 		})
 	}
-	hasReached := func(count *atomic.Int64, want int64) func() bool { return func() bool { return count.Load() == want } }
-	assert.Eventually(t, hasReached(&succeeded, blocked-1), time.Minute, time.Millisecond, "the earlier calls return")
-	assert.Eventually(t, hasReached(&began, blocked), time.Minute, time.Millisecond)
+	earlierCallsReturned := func() bool { return succeeded.Load() == blocked.Load()-1 }
+	assert.Eventually(t, earlierCallsReturned, time.Minute, time.Millisecond)
 	cancel()
-	assert.Eventually(t, hasReached(&cancelled, crowd-1), time.Minute, time.Millisecond, "the later calls can be cancelled")
+	laterCallsReturned := func() bool { return cancelled.Load() == crowd-1 }
+	assert.Eventually(t, laterCallsReturned, time.Minute, time.Millisecond)
 	close(unblock)
 	readers.Wait()
-	require.EqualValues(t, blocked, began.Load(), "no function runs after its call")
+	require.Equal(t, blocked.Load(), began.Load(), "no function runs after its call")
+}
+
+func TestEachOfManyReadsRetriesByItselfWithoutALeader(t *testing.T) {
+	t.Parallel()
+	m := wordsModel()
+	members := []oarlock.Member{{ID: 1, Address: freeAddress(t)}, {ID: 2, Address: freeAddress(t)}}
+	var nodes []*oarlock.Node
+	for _, member := range members {
+		n, err := oarlock.Create(testOptions(t, t.TempDir(), member.ID, member.Address, m.New()), members...)
+		require.NoError(t, err)
+		closeAtCleanup(t, n)
+		nodes = append(nodes, n)
+	}
+	ctx, cancel := context.WithCancel(testcluster.Context(t))
+	defer cancel()
+	require.NoError(t, nodes[0].WaitReady(ctx))
+	require.NoError(t, nodes[1].Close())
+	counted := func() uint64 {
+		status, _ := nodes[0].Server().GroupStatus(raft.DefaultGroup)
+		return status.Reads.Linearizable
+	}
+	const calls = 10 * crowd
+	before := counted()
+	var readers sync.WaitGroup
+	for range calls {
+		readers.Go(func() { assert.ErrorIs(t, m.Read(ctx, nodes[0], func(map[string]int) {}), context.Canceled) })
+	}
+	// A batch that retried for its calls would count only one read every second.
+	assert.Eventually(t, func() bool { return counted()-before >= calls }, 20*time.Second, 10*time.Millisecond)
+	cancel()
+	readers.Wait()
 }
 
 // queryCounter wraps a machine, as an application does for its metrics.
