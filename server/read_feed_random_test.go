@@ -60,7 +60,8 @@ func proposeOfAnySize(t *testing.T, c *cluster, r *rand.Rand) {
 }
 
 // followAndResume reads a feed from entry 1 to the last command, and often continues it with another reader.
-func followAndResume(t *testing.T, r *rand.Rand, count int, open func(from uint64, o feed.Options) feed.Reader) (read []string) {
+func followAndResume(t *testing.T, r *rand.Rand, count int, open func(from uint64, o feed.Options) feed.Reader) []string {
+	var read []feed.Item
 	reader := open(1, feed.Options{})
 	for len(read) < count {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -73,16 +74,14 @@ func followAndResume(t *testing.T, r *rand.Rand, count int, open func(from uint6
 			items = items[:1+r.IntN(len(items))]
 			from, chain = items[len(items)-1].Index+1, items[len(items)-1].Chain
 		}
-		for _, item := range items {
-			read = append(read, describeItem(item))
-		}
+		read = append(read, items...)
 		if resumes {
 			reader.Close()
 			reader = open(from, feed.Options{Chain: chain})
 		}
 	}
 	reader.Close()
-	return read
+	return describeItems(read)
 }
 
 func TestFeedsOfAnySizeSurviveCutConnectionsAndResumptions(t *testing.T) {

@@ -40,6 +40,14 @@ func describeItem(item feed.Item) string {
 	return fmt.Sprintf("%d %s", item.Index, item.Kind)
 }
 
+// describeItems is for the end of a feed, because a reader may keep its items while it reads on.
+func describeItems(items []feed.Item) (texts []string) {
+	for _, item := range items {
+		texts = append(texts, describeItem(item))
+	}
+	return texts
+}
+
 func (m *member) executed() []string {
 	l := ledgerOf(m.machine)
 	l.mu.Lock()
@@ -48,19 +56,18 @@ func (m *member) executed() []string {
 }
 
 // drainFeed returns the items that a reader gets until it has waited for five seconds, or has failed.
-func drainFeed(t *testing.T, r feed.Reader) (items []string, err error) {
+func drainFeed(t *testing.T, r feed.Reader) ([]string, error) {
+	var items []feed.Item
 	for {
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		batch, err := r.Next(ctx)
 		cancel()
 		if errors.Is(err, context.DeadlineExceeded) {
-			return items, nil
+			return describeItems(items), nil
 		} else if err != nil {
-			return items, err
+			return describeItems(items), err
 		}
-		for _, item := range batch {
-			items = append(items, describeItem(item))
-		}
+		items = append(items, batch...)
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/internal/rows"
 	"github.com/oarlock/oarlock/internal/slowtest"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/sim"
 	"github.com/oarlock/oarlock/statemachine/smtest"
 )
@@ -163,4 +164,27 @@ func TestIndexForgetsAFieldThatAnActivationRemoves(t *testing.T) {
 	require.NoError(t, m.write(func(s *fullState) { s.Main.Put(key{}, row{Ratio: 1}) }))
 	require.NoError(t, m.ChangeSchema(newMachine[narrowState]().Schema()))
 	m.requireIndexes(t)
+}
+
+// One activation may both remove and add fields. The random histories seldom pass one with a program that has both kinds.
+func TestIndexesFollowAnActivationBetweenAnyTwoReleases(t *testing.T) {
+	r := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
+	for _, own := range releases {
+		for _, from := range releases {
+			for _, to := range releases {
+				m, schema := own(indexedProgram), from().Schema()
+				m.start(t, rows.Memory{}, schema)
+				active := pathsOf(schema, schema)
+				require.NoError(t, m.write(func(all tables) {
+					for range 8 {
+						if name := pick(r, "Main", "Side"); all[name] != nil && active["state."+name] {
+							all[name].Put(randomKey(r), randomRow(r))
+						}
+					}
+				}))
+				require.NoError(t, m.ChangeSchema(to().Schema()))
+				m.requireIndexes(t)
+			}
+		}
+	}
 }

@@ -102,6 +102,7 @@ class RandomCommand:
         self.state, self.rng, self.misfits = state, random.Random(seed), misfits
         self.seen: list[Any] = []
         self.held: list[Row] = []
+        self.clears_often = self.rng.random() < 0.08  # Otherwise hardly a command would clear twice.
 
     def run(self) -> str:
         for _ in range(self.rng.randrange(30)):
@@ -143,6 +144,7 @@ class RandomCommand:
         state.total += 1
         state.dice = state.dice or random.Random(1)
         state.recent.append(choice)
+        state.zero[0] = -state.zero[0]  # The list stays equal, but is not the same.
         state.groups[name].append(state.dice.randrange(9))
         del state.groups[name][:-2]
         state.pair[1][choice % 2 :] = bytes([choice])
@@ -157,7 +159,9 @@ class RandomCommand:
 
     def _step(self, key: Any, depth: int) -> None:
         rows, rng, choice = self.state.rows, self.rng, self.rng.randrange(100)
-        if choice < 25:
+        if self.clears_often and rng.random() < 0.2:
+            rows.clear()
+        elif choice < 25:
             rows[key] = row = Row(**{name: rng.choice(values) for name, values in VALUES.items()})
             self.held += [row] * (choice < 8)
         elif choice < 40 and key in rows:
@@ -182,7 +186,7 @@ class RandomCommand:
 def show(state: Any) -> str:
     loops = [[key for key, _ in state.rows.range(by=by, reverse=len(by) > 1)] for by in INDEXES]
     notes = [(name, note.model_dump(exclude_unset=True), note._edits) for name, note in state.notes.items()]
-    fields = state.total, state.recent, state.groups, state.pair, state.dice and copy.copy(state.dice).random(), notes, state.highest
+    fields = state.total, state.zero, state.recent, state.groups, state.pair, state.dice and copy.copy(state.dice).random(), notes, state.highest
     return ascii((list(state.rows.range()), loops, sorted(state.counts.items()), fields))
 
 
@@ -193,6 +197,7 @@ def program(atomic: bool, indexes: list[Any]) -> Any:
             self.rows: Table[Key, Row] = Table(indexes=indexes)
             self.counts: Table[int, int] = Table()
             self.total: int = 0
+            self.zero: list[float] = [0.0]
             self.recent: collections.deque[int] = collections.deque(maxlen=3)
             self.groups: collections.defaultdict[str, list[int]] = collections.defaultdict(list)
             self.pair: tuple[int, bytearray] = 1, bytearray()
