@@ -124,6 +124,6 @@ func (u *upgrades) planLevel(now time.Duration, level uint64, next wire.Rules, p
 	case now <= l.requests[0].deadline:
 		l.polling = true
 	default:
-		refuse(fmt.Sprintf("group 1 has not reached that level on server %d: raise group 1 first", r.shared.identity.Server))
+		refuse(fmt.Sprintf("group 1 has not reached that level on server %d: %s", r.shared.identity.Server, wire.RaiseDefaultGroupFirst))
 	}
 }

@@ -6,8 +6,11 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
+	"time"
 
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -89,5 +92,35 @@ func (a *Admin) UpgradeGroups(ctx context.Context, groups GroupList, action wire
 		return first
 	}
 	groups.IDs = slices.DeleteFunc(groups.IDs, func(id raft.GroupID) bool { return id == raft.DefaultGroup })
-	return append(first, callEach(a, groups, upgrade)...)
+	return append(first, a.followDefaultGroup(ctx, groups, upgrade)...)
+}
+
+// followDefaultGroup calls upgrade for each group, after the default group has performed the same action. A leader refuses
+// a level until its own replica of the default group has executed that entry, which a slow call of the state machine
+// delays. Such groups are asked again until the deadline of ctx, if it has one (design/clients.md#inner-timeouts).
+func (a *Admin) followDefaultGroup(
+	ctx context.Context, groups GroupList, upgrade func(*Admin) (wire.UpgradeStatus, error),
+) []Result[wire.UpgradeStatus] {
+	deadline, hasDeadline := ctx.Deadline()
+	began := time.Now()
+	results := callEach(a, groups, upgrade)
+	for hasDeadline {
+		var refused []int
+		groups.IDs = nil
+		for i, r := range results {
+			if errors.Is(r.Err, wire.ErrUpgrade) && strings.Contains(r.Err.Error(), wire.RaiseDefaultGroupFirst) {
+				refused, groups.IDs = append(refused, i), append(groups.IDs, r.Group)
+			}
+		}
+		// A round that the deadline interrupts would replace the refusal and its reason with an unknown outcome.
+		fitsAgain := time.Until(deadline) > stepPause+2*time.Since(began)
+		if len(refused) == 0 || !fitsAgain || !clock.Sleep(ctx, stepPause) {
+			break
+		}
+		began = time.Now()
+		for i, r := range callEach(a, groups, upgrade) {
+			results[refused[i]] = r
+		}
+	}
+	return results
 }

@@ -3,6 +3,7 @@ package pauses
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -13,8 +14,10 @@ import (
 	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/server/servertest"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/kv"
@@ -185,5 +188,58 @@ func TestCheckOfAGroupOutlastsASlowCommandOnlyWithADeadline(t *testing.T) {
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		_, err = c.TransferAllGroups(ctx, 0, 1, false, client.AllGroupsOptions{})
 		require.NoError(t, err)
+	})
+}
+
+// laggingMachine is a slowMachine on every server but one.
+type laggingMachine struct {
+	statemachine.StateMachine
+	isSlow func() bool
+}
+
+func (m laggingMachine) Apply(entry statemachine.Entry) []byte {
+	if m.isSlow() {
+		return slowMachine{m.StateMachine}.Apply(entry)
+	}
+	return m.StateMachine.Apply(entry)
+}
+
+func TestLevelOfShardsWaitsUntilTheDeadlineForASlowReplicaOfTheDefaultGroup(t *testing.T) {
+	slowtest.Mark(t)
+	bubble.Test(t, func(t *testing.T) {
+		var fast atomic.Uint64
+		kind := statemachine.Kind{New: func(statemachine.GroupInfo) (statemachine.StateMachine, error) { return kv.New(), nil }}
+		servers := servertest.Start(t, servertest.Options{
+			Machine: func(id raft.ServerID) statemachine.StateMachine {
+				return laggingMachine{kv.New(), func() bool { return raft.ServerID(fast.Load()) != id }}
+			},
+			Kinds:     func(raft.ServerID) map[string]statemachine.Kind { return map[string]statemachine.Kind{"kv": kind} },
+			Configure: func(_ raft.ServerID, o *server.Options) { o.Group.ManualFinalize = true },
+		})
+		c := servers.Client()
+		_, err := c.Upgrade(t.Context(), wire.UpgradeFinalize)
+		require.NoError(t, err)
+		_, err = c.CreateShards(t.Context(), "main", client.ShardOptions{Kind: "kv", Count: 3})
+		require.NoError(t, err)
+		time.Sleep(30 * time.Second) // Each server leads a shard by then.
+		leader, err := servers.Leader(t.Context())
+		require.NoError(t, err)
+		fast.Store(uint64(leader))
+		_, err = c.Propose(t.Context(), kv.Put([]byte("key"), nil))
+		require.NoError(t, err)
+
+		raise := func(timeout time.Duration) (wire.UpgradeStatus, error) {
+			ctx, cancel := context.WithTimeout(t.Context(), timeout)
+			defer cancel()
+			return admin.Of(c).UpgradeCluster(ctx, wire.UpgradeLevel2)
+		}
+		_, err = admin.Of(c).UpgradeCluster(t.Context(), wire.UpgradeLevel2)
+		require.ErrorContains(t, err, "raise group 1 first", "without a deadline")
+		_, err = raise(5 * time.Second)
+		require.ErrorContains(t, err, "raise group 1 first")
+		require.NotErrorIs(t, err, context.DeadlineExceeded)
+		status, err := raise(time.Minute)
+		require.NoError(t, err)
+		require.EqualValues(t, 2, status.Level)
 	})
 }
