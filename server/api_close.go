@@ -267,8 +267,9 @@ const stoppingProblem = "stopping"
 var errStopping = errors.New("shutting down; if this server is the leader, it first tries to transfer leadership")
 
 // isStopping reports whether Close was called.
-func (s *Server) isStopping() bool {
-	t := &s.shared.problems
+func (s *Server) isStopping() bool { return s.shared.problems.isStopping() }
+
+func (t *problemSet) isStopping() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.byName[stoppingProblem].err != nil

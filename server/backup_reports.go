@@ -2,6 +2,7 @@ package server
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -23,6 +24,8 @@ const (
 	// lastBackupInterval is how often a replica sends its backupMark to other members.
 	lastBackupInterval = 10 * time.Second
 )
+
+var errReportDuringClose = errors.New("the server is shutting down")
 
 // backupMark describes a stored backup.
 type backupMark struct {
@@ -74,6 +77,10 @@ func (l *lastBackup) store(records persistentlog.Records, group raft.GroupID, m 
 	defer l.storeMu.Unlock()
 	if !m.follows(l.mark()) {
 		return nil
+	}
+	// Reports queue for the disk, and a write cannot be cancelled. They would delay the last snapshots, and could outlast Close.
+	if l.r.shared.problems.isStopping() {
+		return errReportDuringClose
 	}
 	value, err := wire.EncodeClientValue(m)
 	if err == nil && records != nil {
@@ -140,7 +147,7 @@ func (l *lastBackup) receive(from *raft.Message, body []byte) error {
 		run: func() error { return l.store(records, group, m) },
 		then: func(_ time.Duration, j *funcJob) {
 			l.storing = false
-			if j.failure != nil {
+			if j.failure != nil && !errors.Is(j.failure, errReportDuringClose) {
 				r.emitEvent(Event{Kind: EventProblem, Err: j.failure})
 			}
 		},

@@ -2,6 +2,7 @@ package server_test
 
 import (
 	"bytes"
+	"io"
 	"log/slog"
 	"math/rand/v2"
 	"strings"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -98,4 +100,34 @@ func TestCloseTakesTheSnapshotsThatFitAndWarnsOfTheOthers(t *testing.T) {
 			require.Equal(t, !complete, strings.Contains(log.String(), "no time for the last snapshot"), "%+v", l)
 		})
 	}
+}
+
+// queuedReports delays each report of a backup, as the reports of many groups do on a slow disk.
+type queuedReports struct{ *persistentlog.Files }
+
+func (f queuedReports) WriteRecord(group raft.GroupID, name string, value []byte) error {
+	if name == "last_backup" {
+		time.Sleep(9 * time.Second)
+	}
+	return f.Files.WriteRecord(group, name, value)
+}
+
+func TestReportOfABackupDoesNotOutlastClose(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		p := &levelProgram{release: releaseOne, onSnapshot: func() error {
+			time.Sleep(3 * time.Second)
+			return nil
+		}}
+		c := newCluster(t, 1, p.runOn)
+		c.options = func(o *server.Options) { o.Snapshots = queuedReports{c.members[0].files} }
+		c.start().propose("backed up")
+		reporter := newBackupClient(c)
+		info, err := reporter.Backup(t.Context(), io.Discard, client.BackupOptions{})
+		require.NoError(t, err)
+		c.propose("in the last snapshot")
+		reported := make(chan error, 1)
+		time.AfterFunc(2*time.Second, func() { reported <- reporter.RecordBackup(t.Context(), info) })
+		c.members[0].stop()
+		require.ErrorContains(t, <-reported, "the server is shutting down")
+	})
 }
