@@ -22,6 +22,7 @@ import (
 
 // requireOrder stores every other of some ascending keys, and begins each kind of loop at each key.
 func requireOrder[K comparable](t *testing.T, keys ...K) {
+	requireAllRanges(t, keys...)
 	byOwnKey := oarlock.NewIndex(func(k K, _ int) []K { return []K{k} })
 	for parity := range 2 {
 		table := oarlock.Indexed(byOwnKey)
