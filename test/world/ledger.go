@@ -46,6 +46,19 @@ func newEra(began moment, value string) *era {
 	return e
 }
 
+// rewind returns the era that begins now, with disk images that were taken when the value was read. A write whose outcome
+// was unknown then may be in their logs, and can still be executed.
+func (e *era) rewind(value string, readAt, now moment) *era {
+	next := newEra(now, value)
+	for word, w := range e.writes {
+		wasPending := w.began <= readAt && w.index == 0 && !w.refused && !slices.Contains(next.words, word)
+		if wasPending {
+			next.begin(word, w.began)
+		}
+	}
+	return next
+}
+
 func split(value string) (words []string) {
 	for chunk := range slices.Chunk([]byte(value), wordBytes) {
 		words = append(words, string(chunk))

@@ -5,6 +5,7 @@ package world
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -31,9 +32,26 @@ func (w *world) prepare(count int) (added []*server) {
 
 func (w *world) add(servers ...*server) {
 	w.start(servers...)
+	w.awaitGroups(servers...)
 	w.perform(w.member("add", servers...)...)
 	w.must("member", "wait", w.cluster.file)
 	w.announce(servers)
+}
+
+// awaitGroups waits until the programs on new stores have opened their groups. A membership change is refused before
+// that, and a run without faults repeats no command.
+func (w *world) awaitGroups(servers ...*server) {
+	for _, s := range servers {
+		if w.groups == 1 || !w.isSlowed(s) {
+			continue
+		}
+		w.require(w.eventually(func() error {
+			if s.node == nil {
+				return fmt.Errorf("the start of server %v has not returned", s)
+			}
+			return nil
+		}), ruleProgress, "a program does not open its groups")
+	}
 }
 
 // announce notes when idle clients must know the new members.
@@ -221,7 +239,12 @@ func (w *world) joinFromServer() {
 			"--server-certificate", files.Certificate, "--server-key", files.Key, "--server-authorities", files.Authorities)
 	}
 	w.must(args...)
+	settings, err := os.ReadFile(s.file) // As the command advises, add the address of the metrics, which later checks read.
+	w.own(err)
+	withMetrics := strings.Replace(string(settings), "\n[metrics]\n", fmt.Sprintf("\n[metrics]\nlisten = \"0.0.0.0:%d\"\n", metricsPort), 1)
+	w.own(os.WriteFile(s.file, []byte(withMetrics), 0o600))
 	w.start(s)
+	w.awaitGroups(s)
 	w.must(w.member("add", s)...)
 	if _, err := w.try("leader", "transfer", w.cluster.file, s.String()); err == nil && w.tls { // The transfer fails if s has joined as a learner.
 		w.allow(5 * time.Second)
@@ -279,6 +302,7 @@ func (w *world) replaceDisk(s *server) {
 	}
 	w.must("join", w.cluster.file, s.String())
 	w.start(s)
+	w.awaitGroups(s)
 	w.perform(w.member("replace", s)...)
 }
 

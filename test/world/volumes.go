@@ -25,6 +25,7 @@ func (w *world) restoreVolumes() {
 	}
 	w.stopClients()
 	imaged := w.readCluster(c)
+	imagedAt := w.Elapsed()
 	w.logf("  taking images of %v, and later of %v", early, late)
 	images := map[*server]string{}
 	for _, s := range early {
@@ -37,7 +38,9 @@ func (w *world) restoreVolumes() {
 	for _, s := range c.servers {
 		w.own(errors.Join(os.RemoveAll(s.disk()), os.Rename(images[s], s.disk())))
 	}
-	w.beginEras(imaged)
+	for i, l := range w.ledgers {
+		l.eras = append(l.eras, l.current().rewind(imaged[i], imagedAt, w.Elapsed()))
+	}
 	w.start(early...)
 	w.writeInNewTerms(early)
 	late.mayEnd = true
