@@ -75,13 +75,12 @@ func (a *Admin) UpgradeCluster(ctx context.Context, action wire.UpgradeAction) (
 // UpgradeGroups performs an action in each group. New shards inherit the level and the hold of the default group, so
 // those change there first. If the level fails to rise there, that is the only result.
 func (a *Admin) UpgradeGroups(ctx context.Context, groups GroupList, action wire.UpgradeAction) []Result[wire.UpgradeStatus] {
-	upgrade := func(one *Admin) (wire.UpgradeStatus, error) { return one.Upgrade(ctx, action) }
 	inherited := action == wire.UpgradeLevel2 ||
 		action != wire.UpgradeShow && action != wire.UpgradeFinalize && slices.Contains(groups.IDs, wire.CatalogGroup)
 	if !inherited || a.ChosenGroup() != 0 || !slices.Contains(groups.IDs, raft.DefaultGroup) {
-		return callEach(a, groups, upgrade)
+		return a.upgradeEach(ctx, groups, action, false)
 	}
-	first := callEach(a, GroupList{IDs: []raft.GroupID{raft.DefaultGroup}}, upgrade)
+	first := a.upgradeEach(ctx, GroupList{IDs: []raft.GroupID{raft.DefaultGroup}}, action, false)
 	if first[0].Err != nil && action == wire.UpgradeLevel2 {
 		return first
 	}
@@ -92,15 +91,15 @@ func (a *Admin) UpgradeGroups(ctx context.Context, groups GroupList, action wire
 		return first
 	}
 	groups.IDs = slices.DeleteFunc(groups.IDs, func(id raft.GroupID) bool { return id == raft.DefaultGroup })
-	return append(first, a.followDefaultGroup(ctx, groups, upgrade)...)
+	return append(first, a.upgradeEach(ctx, groups, action, true)...)
 }
 
-// followDefaultGroup calls upgrade for each group, after the default group has performed the same action. A leader refuses
-// a level until its own replica of the default group has executed that entry, which a slow call of the state machine
-// delays. Such groups are asked again until the deadline of ctx, if it has one (design/clients.md#inner-timeouts).
-func (a *Admin) followDefaultGroup(
-	ctx context.Context, groups GroupList, upgrade func(*Admin) (wire.UpgradeStatus, error),
+// upgradeEach performs an action in each group. It repeats the refusals that came too early, until the deadline of ctx, if
+// it has one (design/clients.md#inner-timeouts). afterDefault says that the default group has performed the action.
+func (a *Admin) upgradeEach(
+	ctx context.Context, groups GroupList, action wire.UpgradeAction, afterDefault bool,
 ) []Result[wire.UpgradeStatus] {
+	upgrade := func(one *Admin) (wire.UpgradeStatus, error) { return one.Upgrade(ctx, action) }
 	deadline, hasDeadline := ctx.Deadline()
 	began := time.Now()
 	results := callEach(a, groups, upgrade)
@@ -108,7 +107,11 @@ func (a *Admin) followDefaultGroup(
 		var refused []int
 		groups.IDs = nil
 		for i, r := range results {
-			if errors.Is(r.Err, wire.ErrUpgrade) && strings.Contains(r.Err.Error(), wire.RaiseDefaultGroupFirst) {
+			// A slow call of the state machine delays the leader's own replica of the default group.
+			lacksDefaultLevel := afterDefault && isRefusedWith(r.Err, wire.RaiseDefaultGroupFirst)
+			// A running member is silent for a while if it is a candidate, or waits for a slow disk.
+			missesMember := isRefusedWith(r.Err, wire.MemberUnreachable)
+			if lacksDefaultLevel || missesMember && a.everyMemberAnswers(ctx, r.Group) {
 				refused, groups.IDs = append(refused, i), append(groups.IDs, r.Group)
 			}
 		}
@@ -123,4 +126,24 @@ func (a *Admin) followDefaultGroup(
 		}
 	}
 	return results
+}
+
+func isRefusedWith(err error, reason string) bool {
+	return errors.Is(err, wire.ErrUpgrade) && strings.Contains(err.Error(), reason)
+}
+
+// everyMemberAnswers reports whether all members of a group answer a request for their status.
+func (a *Admin) everyMemberAnswers(ctx context.Context, group raft.GroupID) bool {
+	ctx, cancel := context.WithTimeout(ctx, remote.SlowServerWait(ctx))
+	defer cancel()
+	servers := a.Servers()
+	servers.ID, servers.OnLeader = group, func(*remote.Answer) {}
+	answered, members := make(map[raft.ServerID]bool), []raft.Member(nil)
+	for _, answer := range servers.Survey(ctx) {
+		if answer.Err == nil {
+			answered[answer.Server] = true
+			members = append(members, answer.Replica().Membership.Membership.Members()...)
+		}
+	}
+	return len(members) > 0 && !slices.ContainsFunc(members, func(m raft.Member) bool { return !answered[m.ID] })
 }

@@ -5,9 +5,13 @@ import "strings"
 // LevelMax is the highest level of rules that this release implements (design/upgrades.md#levels).
 const LevelMax = 2
 
-// RaiseDefaultGroupFirst ends the refusal of a leader whose replica of the default group has a lower level than the
-// requested one. Clients recognize that refusal by this text, which is the same in all releases.
-const RaiseDefaultGroupFirst = "raise group 1 first"
+// Clients recognize two refusals of an upgrade by these texts, which are the same in all releases with level 2.
+const (
+	// RaiseDefaultGroupFirst means that the leader's replica of the default group has a lower level than the requested one.
+	RaiseDefaultGroupFirst = "raise group 1 first"
+	// MemberUnreachable means that a member has not responded to the leader.
+	MemberUnreachable = "it is unreachable or has stopped"
+)
 
 // From level 2 on, a record of rules keeps the format of release 0.3.0, so that its clients can still handle backups. The
 // level is packed into the version, at which its servers stop.

@@ -243,3 +243,35 @@ func TestLevelOfShardsWaitsUntilTheDeadlineForASlowReplicaOfTheDefaultGroup(t *t
 		require.EqualValues(t, 2, status.Level)
 	})
 }
+
+func TestUpgradeWaitsForASlowElectionButNotForAStoppedServer(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		servers := servertest.Start(t, servertest.Options{
+			Machine:   func(raft.ServerID) statemachine.StateMachine { return kv.New() },
+			Configure: func(_ raft.ServerID, o *server.Options) { o.Group.ManualFinalize = true },
+		})
+		require.NoError(t, servers.Settle(t.Context()))
+		leader, err := servers.Leader(t.Context())
+		require.NoError(t, err)
+		successor, third := leader%3+1, (leader+1)%3+1
+		raise := func() error {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			_, err := admin.Of(servers.Client()).UpgradeCluster(ctx, wire.UpgradeLevel2)
+			return err
+		}
+
+		require.NoError(t, servers.Stop(third))
+		began := time.Now()
+		require.ErrorContains(t, raise(), wire.MemberUnreachable)
+		require.Less(t, time.Since(began), 5*time.Second, "in virtual time")
+		require.NoError(t, servers.Start(third))
+		require.NoError(t, servers.Settle(t.Context()))
+
+		servers.Network().Cut(successor, leader)
+		servers.Network().Cut(successor, third)
+		require.Error(t, servers.Server(leader).TransferLeadership(t.Context(), raft.DefaultGroup, successor))
+		time.AfterFunc(10*time.Second, servers.Heal)
+		require.NoError(t, raise())
+	})
+}
