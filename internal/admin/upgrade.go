@@ -94,6 +94,10 @@ func (a *Admin) UpgradeGroups(ctx context.Context, groups GroupList, action wire
 	return append(first, a.upgradeEach(ctx, groups, action, true)...)
 }
 
+// silentMemberWait limits how long an upgrade is repeated for a running member that does not respond to its leader. That
+// member may be cut off for good, and programs that finalize at every start must not lose their whole deadline to it.
+const silentMemberWait = 30 * time.Second
+
 // upgradeEach performs an action in each group. It repeats the refusals that came too early, until the deadline of ctx, if
 // it has one (design/clients.md#inner-timeouts). afterDefault says that the default group has performed the action.
 func (a *Admin) upgradeEach(
@@ -102,6 +106,7 @@ func (a *Admin) upgradeEach(
 	upgrade := func(one *Admin) (wire.UpgradeStatus, error) { return one.Upgrade(ctx, action) }
 	deadline, hasDeadline := ctx.Deadline()
 	began := time.Now()
+	waitForSilentUntil := began.Add(min(silentMemberWait, time.Until(deadline)/2))
 	results := callEach(a, groups, upgrade)
 	for hasDeadline {
 		var refused []int
@@ -110,8 +115,8 @@ func (a *Admin) upgradeEach(
 			// A slow call of the state machine delays the leader's own replica of the default group.
 			lacksDefaultLevel := afterDefault && isRefusedWith(r.Err, wire.RaiseDefaultGroupFirst)
 			// A running member is silent for a while if it is a candidate, or waits for a slow disk.
-			missesMember := isRefusedWith(r.Err, wire.MemberUnreachable)
-			if lacksDefaultLevel || missesMember && a.everyMemberAnswers(ctx, r.Group) {
+			awaitsMember := isRefusedWith(r.Err, wire.MemberUnreachable) && time.Now().Before(waitForSilentUntil)
+			if lacksDefaultLevel || awaitsMember && a.everyReplicaRuns(ctx, r.Group) {
 				refused, groups.IDs = append(refused, i), append(groups.IDs, r.Group)
 			}
 		}
@@ -132,18 +137,19 @@ func isRefusedWith(err error, reason string) bool {
 	return errors.Is(err, wire.ErrUpgrade) && strings.Contains(err.Error(), reason)
 }
 
-// everyMemberAnswers reports whether all members of a group answer a request for their status.
-func (a *Admin) everyMemberAnswers(ctx context.Context, group raft.GroupID) bool {
+// everyReplicaRuns reports whether all members of a group answer a request for their status, and none has stopped its
+// replica after a failure.
+func (a *Admin) everyReplicaRuns(ctx context.Context, group raft.GroupID) bool {
 	ctx, cancel := context.WithTimeout(ctx, remote.SlowServerWait(ctx))
 	defer cancel()
 	servers := a.Servers()
 	servers.ID, servers.OnLeader = group, func(*remote.Answer) {}
-	answered, members := make(map[raft.ServerID]bool), []raft.Member(nil)
+	running, members := make(map[raft.ServerID]bool), []raft.Member(nil)
 	for _, answer := range servers.Survey(ctx) {
 		if answer.Err == nil {
-			answered[answer.Server] = true
+			running[answer.Server] = answer.Replica().Fenced == ""
 			members = append(members, answer.Replica().Membership.Membership.Members()...)
 		}
 	}
-	return len(members) > 0 && !slices.ContainsFunc(members, func(m raft.Member) bool { return !answered[m.ID] })
+	return len(members) > 0 && !slices.ContainsFunc(members, func(m raft.Member) bool { return !running[m.ID] })
 }

@@ -275,3 +275,60 @@ func TestUpgradeWaitsForASlowElectionButNotForAStoppedServer(t *testing.T) {
 		require.NoError(t, raise())
 	})
 }
+
+// breakable is a state machine that panics once isBroken returns true, which stops its replica.
+type breakable struct {
+	statemachine.StateMachine
+	isBroken func() bool
+}
+
+func (b breakable) Apply(e statemachine.Entry) []byte {
+	if b.isBroken() {
+		panic("a bug of the application")
+	}
+	return b.StateMachine.Apply(e)
+}
+
+func TestUpgradeLeavesMostOfItsDeadlineIfAMemberIsMissingForGood(t *testing.T) {
+	for name, c := range map[string]struct {
+		isStopped       bool
+		timeout, within time.Duration
+	}{
+		"its replica has stopped":           {true, 10 * time.Minute, 5 * time.Second},
+		"it is cut off":                     {false, 10 * time.Minute, 35 * time.Second},
+		"it is cut off, and time is scarce": {false, 20 * time.Second, 12 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
+				var broken atomic.Uint64
+				servers := servertest.Start(t, servertest.Options{
+					FailuresExpected: c.isStopped,
+					Machine: func(id raft.ServerID) statemachine.StateMachine {
+						return breakable{kv.New(), func() bool { return broken.Load() == uint64(id) }}
+					},
+					Configure: func(_ raft.ServerID, o *server.Options) { o.Group.ManualFinalize = true },
+				})
+				require.NoError(t, servers.Settle(t.Context()))
+				leader, err := servers.Leader(t.Context())
+				require.NoError(t, err)
+				missing, third := leader%3+1, (leader+1)%3+1
+				if c.isStopped {
+					broken.Store(uint64(missing))
+				} else {
+					servers.Network().Cut(missing, leader)
+					servers.Network().Cut(missing, third)
+				}
+				_, err = servers.Propose(t.Context(), kv.Put([]byte("k"), nil))
+				require.NoError(t, err)
+				time.Sleep(3 * time.Second) // The leader notices the silence.
+
+				ctx, cancel := context.WithTimeout(t.Context(), c.timeout)
+				defer cancel()
+				began := time.Now()
+				_, err = admin.Of(servers.Client()).UpgradeCluster(ctx, wire.UpgradeFinalize)
+				require.ErrorContains(t, err, wire.MemberUnreachable)
+				require.Less(t, time.Since(began), c.within, "in virtual time")
+			})
+		})
+	}
+}
