@@ -2,7 +2,6 @@ package server
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -24,8 +23,6 @@ const (
 	// lastBackupInterval is how often a replica sends its backupMark to other members.
 	lastBackupInterval = 10 * time.Second
 )
-
-var errReportDuringClose = errors.New("the server is shutting down")
 
 // backupMark describes a stored backup.
 type backupMark struct {
@@ -77,10 +74,6 @@ func (l *lastBackup) store(records persistentlog.Records, group raft.GroupID, m 
 	defer l.storeMu.Unlock()
 	if !m.follows(l.mark()) {
 		return nil
-	}
-	// Reports queue for the disk, and a write cannot be cancelled. They would delay the last snapshots, and could outlast Close.
-	if l.r.shared.problems.isStopping() {
-		return errReportDuringClose
 	}
 	value, err := wire.EncodeClientValue(m)
 	if err == nil && records != nil {
@@ -144,10 +137,17 @@ func (l *lastBackup) receive(from *raft.Message, body []byte) error {
 	l.storing = true
 	r.addJob(&funcJob{
 		what: "write a record", lane: queueFill, // in the other queues, the write would delay commands or wait for a snapshot
-		run: func() error { return l.store(records, group, m) },
+		run: func() error {
+			// The marks of many groups queue for the disk, and a write cannot be cancelled. They would delay the last
+			// snapshots, and could outlast Close. The sender repeats its mark after the next start.
+			if r.shared.problems.isStopping() {
+				return nil
+			}
+			return l.store(records, group, m)
+		},
 		then: func(_ time.Duration, j *funcJob) {
 			l.storing = false
-			if j.failure != nil && !errors.Is(j.failure, errReportDuringClose) {
+			if j.failure != nil {
 				r.emitEvent(Event{Kind: EventProblem, Err: j.failure})
 			}
 		},

@@ -2,10 +2,12 @@ package server_test
 
 import (
 	"bytes"
+	"errors"
 	"io"
 	"log/slog"
 	"math/rand/v2"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -102,24 +104,32 @@ func TestCloseTakesTheSnapshotsThatFitAndWarnsOfTheOthers(t *testing.T) {
 	}
 }
 
-// queuedReports delays each report of a backup, as the reports of many groups do on a slow disk.
-type queuedReports struct{ *persistentlog.Files }
+// hookedReports calls a function before it stores the report of a backup.
+type hookedReports struct {
+	*persistentlog.Files
+	before func() error
+}
 
-func (f queuedReports) WriteRecord(group raft.GroupID, name string, value []byte) error {
+func (f hookedReports) WriteRecord(group raft.GroupID, name string, value []byte) error {
 	if name == "last_backup" {
-		time.Sleep(9 * time.Second)
+		if err := f.before(); err != nil {
+			return err
+		}
 	}
 	return f.Files.WriteRecord(group, name, value)
 }
 
-func TestReportOfABackupDoesNotOutlastClose(t *testing.T) {
+// slowToSnapshot is a program whose snapshots take a while, so that a server keeps running after the call of Close.
+func slowToSnapshot(d time.Duration) *levelProgram {
+	return &levelProgram{release: releaseOne, onSnapshot: func() error {
+		time.Sleep(d)
+		return nil
+	}}
+}
+
+func TestClosingServerStoresTheReportOfAClient(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		p := &levelProgram{release: releaseOne, onSnapshot: func() error {
-			time.Sleep(3 * time.Second)
-			return nil
-		}}
-		c := newCluster(t, 1, p.runOn)
-		c.options = func(o *server.Options) { o.Snapshots = queuedReports{c.members[0].files} }
+		c := newCluster(t, 1, slowToSnapshot(3*time.Second).runOn)
 		c.start().propose("backed up")
 		reporter := newBackupClient(c)
 		info, err := reporter.Backup(t.Context(), io.Discard, client.BackupOptions{})
@@ -128,6 +138,43 @@ func TestReportOfABackupDoesNotOutlastClose(t *testing.T) {
 		reported := make(chan error, 1)
 		time.AfterFunc(2*time.Second, func() { reported <- reporter.RecordBackup(t.Context(), info) })
 		c.members[0].stop()
-		require.ErrorContains(t, <-reported, "the server is shutting down")
+		require.NoError(t, <-reported)
+		c.members[0].start()
+		c.leader()
+		require.EqualValues(t, info.Last, c.members[0].status().BackedUp)
+	})
+}
+
+func TestReportOfAnotherServerDoesNotOutlastClose(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		// The snapshot of Close is long enough for the other servers to repeat their report.
+		c := newCluster(t, 3, slowToSnapshot(15*time.Second).runOn)
+		closing := c.members[0]
+		var isClosing, hasRestarted atomic.Bool
+		c.options = func(o *server.Options) {
+			o.CloseTimeout = 30 * time.Second
+			if o.Log == persistentlog.PersistentLog(closing.log) && !hasRestarted.Load() {
+				o.Snapshots = hookedReports{closing.files, func() error {
+					if isClosing.Load() {
+						time.Sleep(time.Minute) // as behind the reports of many groups, on a slow disk
+					}
+					return errors.New("this server misses the report")
+				}}
+			}
+		}
+		c.start().propose("backed up")
+		reporter := newBackupClient(c)
+		info, err := reporter.Backup(t.Context(), io.Discard, client.BackupOptions{})
+		require.NoError(t, err)
+		require.NoError(t, reporter.RecordBackup(t.Context(), info))
+		c.propose("in the last snapshot")
+		c.awaitSameState()
+		isClosing.Store(true)
+		closing.stop() // This fails the test if Close times out.
+
+		hasRestarted.Store(true)
+		closing.start()
+		time.Sleep(time.Minute)
+		require.EqualValues(t, info.Last, closing.status().BackedUp, "the other servers repeat the report")
 	})
 }
