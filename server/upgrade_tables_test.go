@@ -129,3 +129,24 @@ func TestRemovalWaitsExactlyWhileAReplayHasLostRows(t *testing.T) {
 		})
 	}
 }
+
+// A member reports its program at its start, when its replay is still unconfirmed. Under a hold, that report becomes outdated.
+func TestReleaseOfAHoldNamesNoBlockerAfterACorrectRemoval(t *testing.T) {
+	random := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
+	for round := range 4 {
+		inBubble(t, func(t *testing.T) {
+			c := startTills(t, 2+round, 1+random.Uint64N(2), longLog)
+			c.restartTogether(nil, tillProgram{hasTables: true})
+			c.sell(1 + random.IntN(3))
+			c.mustUpgrade(server.UpgradeHold)
+			for _, i := range random.Perm(len(c.members)) {
+				c.restart(c.members[i], byClose, tillProgram{hasTables: true, dropsTips: true})
+				time.Sleep(10 * time.Second)
+			}
+			require.Equal(t, 2, c.mustUpgrade(server.UpgradeShow).SchemaItems, "round %d", round)
+			status := c.mustUpgrade(server.UpgradeRelease)
+			require.Empty(t, status.Blockers, "round %d", round)
+			require.Equal(t, 1, status.SchemaItems, "round %d", round)
+		})
+	}
+}
