@@ -140,7 +140,9 @@ func summarize(module string, events io.Reader, out io.Writer) error {
 
 func run() error {
 	goCommand := cmp.Or(os.Getenv("GO"), "go")
-	module, err := exec.Command(goCommand, "list", "-m").Output()
+	list := exec.Command(goCommand, "list", "-m")
+	list.Stderr = os.Stderr
+	module, err := list.Output()
 	if err != nil {
 		return fmt.Errorf("cannot find the module: %w", err)
 	}
