@@ -129,15 +129,32 @@ func TestCommandsFindTheSeparateClientAddressesOfAList(t *testing.T) {
 	t.Parallel()
 	c := newListCluster(t, "shop", 2)
 	oarlock(t, "certs", c.dir, "--cluster", c.name, "--members", c.members, "--client", "ops").succeeds(t)
-	var address string
-	for id := 1; id <= 2; id++ {
-		address = testcluster.Address(t)
-		c.start(id, c.tlsFlags(fmt.Sprintf("member.%d.client_address=%s", id, address))...)
+	addresses := []string{testcluster.Address(t), testcluster.Address(t)}
+	start := func(id int) *testNode {
+		return c.start(id, c.tlsFlags(fmt.Sprintf("member.%d.client_address=%s", id, addresses[id-1]))...)
 	}
-	for _, config := range []string{address, c.config(1), c.config(2), c.data(1)} {
+	first := start(1)
+	start(2)
+	for _, config := range []string{addresses[1], c.config(1), c.config(2), c.data(1)} {
 		c.as("ops", "member", "wait", config).succeeds(t)
 		c.as("ops", "kv", "-c", config, "put", "k", "v").succeeds(t)
 		c.as("ops", "snapshot", config).succeeds(t)
+	}
+
+	// The file of server 1 has only the peer address of server 2, where every client is refused.
+	for _, config := range []string{c.config(1), c.data(1)} {
+		require.Zero(t, first.terminate())
+		var waited commandResult
+		eventually(t, "server 2 refuses the client before the timeout", func() error {
+			waited = c.as("ops", "member", "wait", config, "--timeout", "1s")
+			if !strings.Contains(waited.stderr, "server 2 refuses") {
+				return errors.New(waited.stderr)
+			}
+			return nil
+		})
+		waited.fails(t, exitFailed, "not ready after", "servers [1] do not answer", "may not be its client address")
+		first = start(1)
+		c.as("ops", "member", "wait", config).succeeds(t)
 	}
 }
 
