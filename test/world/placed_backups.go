@@ -127,7 +127,8 @@ func (w *world) crashAtEachSync() {
 	w.kill(first)
 	w.start(slices.DeleteFunc(without(w.cluster.servers, first), func(s *server) bool { return s.process != nil })...)
 	for count := 1; first.hasPlacedFile(); count++ {
-		if !w.crashAtSync(first, count) {
+		// A start that only has to rename the backup needs fewer syncs than the one that restored it.
+		if reached := w.crashAtSync(first, count); !reached && first.hasPlacedFile() {
 			w.fail(ruleProgress, "a placed backup is not restored", first)
 		}
 	}
