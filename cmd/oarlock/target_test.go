@@ -144,15 +144,17 @@ func TestCommandsFindTheSeparateClientAddressesOfAList(t *testing.T) {
 	// The file of server 1 has only the peer address of server 2, where every client is refused.
 	for _, config := range []string{c.config(1), c.data(1)} {
 		require.Zero(t, first.terminate())
-		var waited commandResult
-		eventually(t, "server 2 refuses the client before the timeout", func() error {
-			waited = c.as("ops", "member", "wait", config, "--timeout", "1s")
-			if !strings.Contains(waited.stderr, "server 2 refuses") {
-				return errors.New(waited.stderr)
-			}
-			return nil
-		})
-		waited.fails(t, exitFailed, "not ready after", "servers [1] do not answer", "may not be its client address")
+		for command, proofOfWaiting := range map[string]string{"member wait": "not ready after", "leader step-down": "waiting up to"} {
+			var waited commandResult
+			eventually(t, command+" waits despite the refusal", func() error { // A busy machine may need a second attempt.
+				waited = c.as("ops", append(strings.Fields(command), config, "--timeout", "3s")...)
+				if !strings.Contains(waited.stderr, "refuse") || !strings.Contains(waited.stderr, proofOfWaiting) {
+					return errors.New(waited.stderr)
+				}
+				return nil
+			})
+			waited.fails(t, exitFailed, "servers [1] do not answer, and servers [2] refuse this client at their peer addresses")
+		}
 		first = start(1)
 		c.as("ops", "member", "wait", config).succeeds(t)
 	}

@@ -1,6 +1,7 @@
 package inspect
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,6 +29,8 @@ type LeaderSearch struct {
 	// history, and the conflict field holds the error.
 	Strays   []raft.ServerID
 	conflict error
+	// unknownAddresses is not nil if the refusals of this client prove nothing. See checkAddresses.
+	unknownAddresses error
 }
 
 // nonMemberWait is how long a search that has found the leader still waits for configured servers that are not members.
@@ -102,7 +105,36 @@ func (c Cluster) SearchLeader(group raft.GroupID) *LeaderSearch {
 		}
 		o.collectAnswers(c, others)
 	}
+	o.unknownAddresses = c.checkAddresses(o.Answers)
 	return o
+}
+
+// checkAddresses returns an error if the search has probably failed because it lacks client addresses.
+//
+// With separate client addresses, a command may know only that of one server, which then names the others. While that
+// server is down or starting, the command asks the others at their peer addresses, where every client is refused.
+func (c Cluster) checkAddresses(answers []Answer) error {
+	var silent, refusing []raft.ServerID
+	var refusal error
+	for _, a := range answers {
+		m, unlisted := c.Config.Member(a.ID)
+		hasClientAddress := unlisted == nil && m.ClientAddress != "" && m.ClientAddress != m.Address
+		switch {
+		case a.Err == nil, hasClientAddress && refusesClient(a.Err):
+			return nil
+		case hasClientAddress:
+			silent = append(silent, a.ID)
+		case refusesClient(a.Err):
+			refusing, refusal = append(refusing, a.ID), a.Err
+		}
+	}
+	if len(silent) == 0 || len(refusing) == 0 {
+		return nil
+	}
+	slices.Sort(silent)
+	slices.Sort(refusing)
+	return fmt.Errorf("servers %v do not answer, and servers %v refuse this client at their peer addresses: %w; "+
+		"start the silent servers, or give the client address of a running one", silent, refusing, refusal)
 }
 
 // MostCurrent returns the answer of the member with the highest commit index, or nil if no member has bootstrapped the
@@ -140,7 +172,8 @@ func (o *LeaderSearch) Refusal() error {
 
 // refusesAll reports whether every server that answers refuses this client, so that waiting does not help.
 func (o *LeaderSearch) refusesAll() bool {
-	return o.Refusal() != nil && !slices.ContainsFunc(o.Answers, func(a Answer) bool { return a.Err == nil })
+	isAccepted := slices.ContainsFunc(o.Answers, func(a Answer) bool { return a.Err == nil })
+	return o.Refusal() != nil && !isAccepted && o.unknownAddresses == nil
 }
 
 // IsHopeless reports whether a repeated search would fail too, because the servers have conflicting histories or refuse
@@ -159,7 +192,7 @@ func (o *LeaderSearch) explainNoLeader(c Cluster) error {
 		return o.conflict
 	}
 	if refusal := o.Refusal(); refusal != nil {
-		return refusal
+		return cmp.Or(o.unknownAddresses, refusal)
 	}
 	var unreachable []raft.ServerID
 	for _, a := range o.Answers {

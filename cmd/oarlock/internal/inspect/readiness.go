@@ -252,47 +252,13 @@ func (r Readiness) groupsToCheck(ctx context.Context) ([]raft.GroupID, *notReady
 	}
 	// Listing the groups failed. Search for a leader to get a better error, which names the unreachable servers.
 	if _, search, noLeader := r.AskLeader(ctx, raft.DefaultGroup, 0, time.Time{}); noLeader != nil {
-		return nil, r.withoutLeader(search, noLeader)
+		return nil, &notReadyError{reason: noLeader.Error(), permanent: search.refusesAll()}
 	}
 	// Ask again with the caller's own timeout, because listing thousands of groups takes longer.
 	if groups, err = r.Client.Groups(ctx); len(groups) > 0 {
 		return groups, nil
 	}
 	return nil, &notReadyError{reason: cmp.Or(err, errors.New("no server has opened a group")).Error()}
-}
-
-// withoutLeader describes a failed search for the leader. Waiting does not help if all servers that answer refuse this client.
-//
-// The exception is a cluster with separate client addresses, of which the command knows only those of silent servers. It
-// has then asked the others at their peer addresses, where every client is refused. A silent server may just be starting,
-// and will name the right addresses.
-func (r Readiness) withoutLeader(search *LeaderSearch, err error) *notReadyError {
-	if !search.refusesAll() {
-		return &notReadyError{reason: err.Error()}
-	}
-	var silent []raft.ServerID
-	var refusal Answer
-	for _, a := range search.Answers {
-		m, unlisted := r.Config.Member(a.ID)
-		hasClientAddress := unlisted == nil && m.ClientAddress != "" && m.ClientAddress != m.Address
-		switch {
-		case refusesClient(a.Err) && hasClientAddress:
-			return &notReadyError{reason: err.Error(), permanent: true}
-		case refusesClient(a.Err):
-			refusal = a
-		case hasClientAddress:
-			silent = append(silent, a.ID)
-		}
-	}
-	if len(silent) == 0 {
-		return &notReadyError{reason: err.Error(), permanent: true}
-	}
-	slices.Sort(silent)
-	return &notReadyError{
-		reason: fmt.Sprintf("servers %v do not answer", silent),
-		detail: fmt.Sprintf(", and server %d refuses this client at %s, which may not be its client address: %v",
-			refusal.ID, r.Config.ClientAddresses()[refusal.ID], refusal.Err),
-	}
 }
 
 // shardsToCheck corrects the reported groups with the catalog: it adds missing shards and drops deleted ones. If the
@@ -315,7 +281,7 @@ func (r Readiness) shardsToCheck(ctx context.Context, reported []raft.GroupID) (
 func (r Readiness) checkGroup(ctx context.Context, group raft.GroupID, ids []raft.ServerID) ([]ReadyMember, *notReadyError) {
 	at, search, err := r.AskLeader(ctx, group, 0, time.Time{})
 	if err != nil {
-		return nil, r.withoutLeader(search, err)
+		return nil, &notReadyError{reason: err.Error(), permanent: search.refusesAll()}
 	}
 	members := at.Members.Membership.Members()
 	if len(ids) > 0 {
