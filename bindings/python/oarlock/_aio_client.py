@@ -513,13 +513,13 @@ class Node(Client):
                 leadership = await _wait_in_thread(self.server.wait_leading, None)
             except Closed:
                 return await self.wait_stopped()
-            await _work_until_ended(work, leadership)
+            await _work_until_ended(work, leadership, self._client)
 
     async def __aenter__(self) -> Node:
         return self if self._client._start_called else await self.start()
 
 
-async def _work_until_ended(work: Callable[[int], Awaitable[object]], leadership: Leadership) -> None:
+async def _work_until_ended(work: Callable[[int], Awaitable[object]], leadership: Leadership, node: _node.Node) -> None:
     """Runs the work of one leadership, and returns when that leadership has ended."""
 
     async def wait_ended() -> None:
@@ -531,7 +531,8 @@ async def _work_until_ended(work: Callable[[int], Awaitable[object]], leadership
     try:
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         if working.done() and not working.cancelled() and working.exception() is not None:
-            if not isinstance(working.exception(), Error) or not leadership.ended:
+            is_over = leadership.ended or node.server._node_is_closing
+            if not isinstance(working.exception(), Error) or not is_over:
                 working.result()
         await watching
     finally:

@@ -197,6 +197,7 @@ class Node(Client):
         """Ends pending calls and stops the server, which remains a member. See ``Server.close``."""
         _lifecycle.forbid_after_fork()
         forbid_on_machine_thread("closing a node")
+        self.server._node_is_closing = True
         with self._lock:
             has_client = not isinstance(self._handle, _UnstartedHandle)
             if not has_client:

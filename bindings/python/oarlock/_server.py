@@ -372,6 +372,8 @@ class Server(AdminCaller):
         self.server_id = server_id
         # The test cluster that owns this server, if any. Garbage collection does not close an owned server.
         self._owner: Any = None
+        # A node that closes ends its calls before it stops the server. Those calls then fail while the server is leader.
+        self._node_is_closing = False
 
     @classmethod
     def _from_core(cls, core: ServerLifecycle, server_id: int, owner: Any) -> Server:
@@ -440,7 +442,7 @@ class Server(AdminCaller):
             try:
                 work(leadership)
             except Error as error:
-                if not leadership.ended:
+                if not (leadership.ended or self._node_is_closing):
                     raise
                 log.debug("the work of term %d ended with its leadership: %s", leadership.term, error)
             leadership.wait_ended()
