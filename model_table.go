@@ -9,9 +9,10 @@ import (
 // A Table is a collection of rows in key order, for a model with many records. Unlike a map, it adds nothing to the pause
 // of a snapshot, a state check or an activation, and a setting moves it to disk. See docs/go/tables.md.
 //
-// Make it a field of the state's outermost struct, and never assign to that field. A key is a string, an integer, a
-// time.Time, a byte array, or a struct of those, which sorts field by field. A row has any type that a state can hold,
-// except a recursive one. Rows are copies, so a change needs Put.
+// Make it a field of the state's outermost struct, and never assign to that field. A key is a string, an integer, a float,
+// a bool, a time.Time, a byte array, or a struct of those, which sorts field by field. Floats compare as in cmp.Compare: both
+// zeros are one key, and so are all NaNs, which sort first. The manual lists the types that a row can have. Rows are copies,
+// so a change needs Put.
 //
 // Use a table only while the model runs your function, and from one goroutine at a time, also for reading. The zero value
 // is an empty table, which works without a model in unit tests.
@@ -48,6 +49,11 @@ func (t *Table[K, V]) From(first K) iter.Seq2[K, V] { return (*typed.Table[K, V]
 // Prefix selects the rows whose keys have the same first fields as key. See Range.Prefix.
 func (t *Table[K, V]) Prefix(key K, fields int) Range[K, V] { return t.whole().Prefix(key, fields) }
 
+// StartsWith selects the rows whose keys begin with a text, as in StartsWith("jobs/", 1). See Range.StartsWith.
+func (t *Table[K, V]) StartsWith(key K, fields int) Range[K, V] {
+	return t.whole().StartsWith(key, fields)
+}
+
 // Backward selects all rows, in descending order.
 func (t *Table[K, V]) Backward() Range[K, V] { return t.whole().Backward() }
 
@@ -58,10 +64,18 @@ func (t *Table[K, V]) whole() Range[K, V] { return Range[K, V]((*typed.Table[K, 
 type Range[K comparable, V any] typed.Range[K, V]
 
 // Prefix selects the keys that equal key in the given number of leading fields, in place of an earlier prefix. It compares
-// whole fields, never the beginning of a string. A key that is not a struct has one field. Prefix panics if the key has
-// fewer fields.
+// whole fields; for the beginning of a string, use StartsWith. A key that is not a struct has one field. Prefix panics if the
+// key has fewer fields.
 func (r Range[K, V]) Prefix(key K, fields int) Range[K, V] {
 	return Range[K, V](typed.Range[K, V](r).Prefix(key, fields))
+}
+
+// StartsWith is like Prefix, but the last of the fields is a string, which need only begin with that of key. It panics if
+// that field is not a string.
+//
+// An index keeps only the first 65,504 bytes of a string that it shortens, so a longer beginning does not find that string.
+func (r Range[K, V]) StartsWith(key K, fields int) Range[K, V] {
+	return Range[K, V](typed.Range[K, V](r).StartsWith(key, fields))
 }
 
 // Backward selects the descending order.

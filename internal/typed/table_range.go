@@ -35,19 +35,34 @@ func (r Range[K, V]) appendKey(out []byte, key reflect.Value) []byte {
 
 // Prefix implements oarlock.Range.Prefix.
 func (r Range[K, V]) Prefix(key K, fields int) Range[K, V] {
+	r.prefix, _ = r.encodeFields("Prefix", key, fields)
+	return r
+}
+
+// StartsWith implements oarlock.Range.StartsWith.
+func (r Range[K, V]) StartsWith(key K, fields int) Range[K, V] {
+	encoded, last := r.encodeFields("StartsWith", key, fields)
+	if last != reflect.String {
+		panic(fmt.Sprintf("oarlock: StartsWith: got %d fields of a key of the type %T, which do not end with a string; use Prefix", fields, key))
+	}
+	r.prefix = rows.OpenString(encoded)
+	return r
+}
+
+// encodeFields returns the leading fields of a key, and the kind of the last of them.
+func (r Range[K, V]) encodeFields(method string, key K, fields int) (encoded []byte, last reflect.Kind) {
 	whole := reflect.ValueOf(&key).Elem()
 	count, part := 1, func(int) reflect.Value { return whole }
 	if whole.Kind() == reflect.Struct && whole.Type() != timeType {
 		count, part = whole.NumField(), whole.Field
 	}
 	if fields < 0 || fields > count {
-		panic(fmt.Sprintf("oarlock: Prefix: got %d fields, but a key of the type %s has %d", fields, whole.Type(), count))
+		panic(fmt.Sprintf("oarlock: %s: got %d fields, but a key of the type %s has %d", method, fields, whole.Type(), count))
 	}
-	r.prefix = nil
 	for i := range fields {
-		r.prefix = r.appendKey(r.prefix, part(i))
+		encoded, last = r.appendKey(encoded, part(i)), part(i).Kind()
 	}
-	return r
+	return encoded, last
 }
 
 // Backward implements oarlock.Range.Backward.

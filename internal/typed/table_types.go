@@ -82,12 +82,13 @@ func describeTableKey(t reflect.Type, path string) (string, error) {
 	switch kind := t.Kind(); {
 	case t == timeType:
 		return "time", nil
-	case kind == reflect.String, kind >= reflect.Int && kind <= reflect.Uint64:
+	case kind == reflect.String, kind == reflect.Bool, kind >= reflect.Int && kind <= reflect.Uint64,
+		kind == reflect.Float32, kind == reflect.Float64:
 		return kind.String(), nil
 	case kind == reflect.Array && isBytes(t):
 		return fmt.Sprintf("[%d]byte", t.Len()), nil
 	case kind != reflect.Struct || hasField(t, func(f reflect.StructField) bool { return !f.IsExported() }):
-		return "", fmt.Errorf("%s is a %s, which a table cannot sort; use a string, an integer, a time.Time, a byte array, "+
+		return "", fmt.Errorf("%s is a %s, which a table cannot sort; use a string, an integer, a float, a bool, a time.Time, a byte array, "+
 			"or a struct with exported fields of those types", path, t)
 	}
 	var parts []string

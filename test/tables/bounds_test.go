@@ -3,9 +3,12 @@ package tables
 import (
 	"bytes"
 	"cmp"
+	"encoding/hex"
+	"fmt"
 	"maps"
 	"math"
 	"math/rand/v2"
+	"os"
 	"reflect"
 	"slices"
 	"strings"
@@ -64,8 +67,51 @@ func TestLoopsBeginAndEndAtTheExtremeKeysOfEveryKind(t *testing.T) {
 	requireOrder[uint64](t, 0, 1, 255, 256, math.MaxInt64, 1<<63, math.MaxUint64-256, math.MaxUint64-1, math.MaxUint64)
 	requireOrder(t, "", "\x00", "\x00\x00", "\x00\x01", "\x00\xff", "\x01", "a", "a\x00", "a\x00\xff\x00\x01", "a\x01", "\xff", "\xff\xff")
 	requireOrder(t, [2]byte{}, [2]byte{0, 255}, [2]byte{1, 0}, [2]byte{254, 255}, [2]byte{255, 0}, [2]byte{255, 255})
+	requireOrder(t, false, true)
+	const tiny, tiny32 = math.SmallestNonzeroFloat64, math.SmallestNonzeroFloat32
+	requireOrder(t, math.Inf(-1), -math.MaxFloat64, -1, -tiny, 0, tiny, 1, math.MaxFloat64, math.Inf(1))
+	requireOrder(t, float32(math.Inf(-1)), -math.MaxFloat32, -tiny32, 0, tiny32, 0.1, math.MaxFloat32, float32(math.Inf(1)))
+	requireAllRanges(t, math.NaN(), math.Inf(-1), 0)
 	at := func(seconds, nanos int64) time.Time { return time.Unix(seconds, nanos).UTC() }
 	requireOrder(t, time.Time{}, at(-1, 0), at(-1, 999_999_999), at(0, 0), at(0, 255), at(0, 256), at(1, 0), at(1<<37, 0))
+}
+
+func TestBothZerosAreOneKeyAndSoAreAllNaNs(t *testing.T) {
+	var table oarlock.Table[float64, int]
+	for i, k := range []float64{0, math.NaN(), math.Copysign(0, -1), math.Float64frombits(1<<64 - 1), math.Float64frombits(0x7ff0000000000001)} {
+		table.Put(k, i)
+	}
+	var got [][2]uint64
+	for k, i := range table.All() {
+		got = append(got, [2]uint64{math.Float64bits(k), uint64(i)})
+	}
+	require.Equal(t, [][2]uint64{{math.Float64bits(math.NaN()), 4}, {0, 2}}, got)
+}
+
+// Never change the golden file: users have stored this format.
+func TestKeysWithBoolsAndFloatsEqualTheGoldenFile(t *testing.T) {
+	type rank struct {
+		Done  bool
+		Share float32
+	}
+	type state struct {
+		Ranks  oarlock.Table[rank, int]
+		Scores oarlock.Table[float64, int]
+	}
+	m := newMachine[state]()
+	require.NoError(t, m.write(func(s *state) {
+		for i, f := range []float64{math.NaN(), math.Inf(-1), -0.1, math.Copysign(0, -1), math.SmallestNonzeroFloat64, 0.1, math.Inf(1)} {
+			s.Ranks.Put(rank{i%2 == 1, float32(f)}, i)
+			s.Scores.Put(f, i)
+		}
+	}))
+	golden, err := os.ReadFile("testdata/keys.golden")
+	require.NoError(t, err)
+	require.Equal(t, string(golden), fmt.Sprintf("%016x the state\n%s", m.StateHash(), hex.Dump(m.save(t))))
+
+	restored := newMachine[state]()
+	require.NoError(t, restored.load(m.save(t), m.Schema()))
+	require.Equal(t, m.StateHash(), restored.StateHash())
 }
 
 // wide has too many fields for the shortest header. Nested, it has too many columns for numbers of one byte.

@@ -76,9 +76,13 @@ func TestIndexWorksWithoutAModel(t *testing.T) {
 }
 
 func TestMisuseOfAnIndexOrARangeNamesTheCause(t *testing.T) {
-	require.Contains(t, panicOf(func() { oarlock.NewIndex(func(int, int) []float64 { return nil }) }), "the index's key is a float64")
+	require.Contains(t, panicOf(func() { oarlock.NewIndex(func(int, int) []complex64 { return nil }) }), "the index's key is a complex64")
 	require.Contains(t, panicOf(func() { oarlock.NewIndex[int, int, int](nil) }), "the function is nil")
 	require.Contains(t, panicOf(func() { new(plant).Jobs.Prefix(pair{}, 3) }), "got 3 fields, but a key of the type tables.pair has 2")
+	require.Contains(t, panicOf(func() { new(plant).Jobs.StartsWith(pair{}, 3) }), "StartsWith: got 3 fields, but")
+	for _, fields := range []int{0, 2} {
+		require.Contains(t, panicOf(func() { new(plant).Jobs.StartsWith(pair{}, fields) }), "do not end with a string; use Prefix")
+	}
 }
 
 func TestKeyOfAnIndexHasNoLimit(t *testing.T) {

@@ -40,7 +40,10 @@ type (
 			Count int16
 			At    time.Time
 		}
-		ID [2]byte
+		ID    [2]byte
+		Done  bool
+		Score float64
+		Share float32
 	}
 	order struct {
 		Name    string
@@ -158,6 +161,8 @@ var samples = []struct {
 	{math.Copysign(0, -1), "-0.0"},
 	{1.0, "1.0"},
 	{1e300, "1e+300"},
+	{-2.5, "-2.5"},
+	{math.Inf(-1), "-Inf"},
 	{math.NaN(), "NaN"},
 	{math.Float64frombits(1<<64 - 1), "NaN"},
 	{float32(0), "0.0"},
@@ -253,6 +258,9 @@ func (g generator) fillList(v reflect.Value, path string) (text string, isBlank 
 func (g generator) keyParts(v reflect.Value) (texts []string) {
 	if v.Kind() != reflect.Struct || v.Type() == reflect.TypeFor[time.Time]() {
 		text, _ := g.fill(v, "")
+		if text == "-0.0" { // Both zeros are one key.
+			text = "0.0"
+		}
 		return []string{text}
 	}
 	for i := range v.NumField() {

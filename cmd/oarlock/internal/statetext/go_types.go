@@ -233,6 +233,12 @@ func goKeyReaders(description string) (readers []keyReader, err error) {
 			read = escapedKey(stringText)
 		case part == "time":
 			read = fixedKey(12, func(b []byte) string { return timeText(signed(b), binary.BigEndian.Uint32(b[8:])) })
+		case part == "bool":
+			read = fixedKey(1, func(b []byte) string { return strconv.FormatBool(b[0] != 0) })
+		case part == "float32":
+			read = goFloatKey(32)
+		case part == "float64":
+			read = goFloatKey(64)
 		case strings.HasPrefix(part, "int"):
 			read = fixedKey(8, func(b []byte) string { return strconv.FormatInt(signed(b), 10) })
 		case strings.HasPrefix(part, "uint"):

@@ -3,6 +3,9 @@ package statetext
 import (
 	"bytes"
 	"errors"
+	"reflect"
+
+	"github.com/oarlock/oarlock/internal/rows"
 )
 
 var errShortKey = errors.New("a key is shorter than its type requires")
@@ -18,6 +21,15 @@ func fixedKey(size int, text func(part []byte) string) keyReader {
 		}
 		return text(key[:size]), key[size:], nil
 	}
+}
+
+// goFloatKey returns the reader of a float32 or a float64, which both have 8 bytes in a key.
+func goFloatKey(bits int) keyReader {
+	return fixedKey(8, func(part []byte) string {
+		var f float64
+		rows.ReadKey(part, reflect.ValueOf(&f).Elem()) // Any 8 bytes are a float.
+		return floatText(f, bits)
+	})
 }
 
 // escapedKey returns the reader of a string or a byte string. Both languages escape those alike.
