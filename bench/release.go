@@ -11,8 +11,8 @@ import (
 
 // The flag -release compares with this release. internal/compat/releases.txt has its commit.
 const (
-	releaseVersion = "0.8.0"
-	releaseCommit  = "c6d496dc"
+	releaseVersion = "0.9.0"
+	releaseCommit  = "e9041d9a"
 )
 
 func (b *bench) releaseCheckout() *checkout {

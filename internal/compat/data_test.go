@@ -212,3 +212,14 @@ func TestBackupWithTablesOfTheReleaseIsRestoredAndContinues(t *testing.T) {
 		require.Equal(t, want.Final, got.Final)
 	})
 }
+
+func TestLogWithAtomicCommandsOfTheReleaseReplaysToTheSameResultsAndContinues(t *testing.T) {
+	slowtest.Mark(t)
+	forRecordedReleases(t, "0.9.0", func(t *testing.T, version string) {
+		for _, storage := range []string{"memory", "disk"} {
+			dir, want := unpack[harborRecording](t, version, "ferry")
+			require.NotEmpty(t, want.Sessions)
+			require.Equal(t, want, continueFerry(t, dir, storage, want.Sessions), storage)
+		}
+	})
+}

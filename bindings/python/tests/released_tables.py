@@ -95,11 +95,11 @@ def program(second: bool) -> type:
     return oarlock.replicated(application="library", strict=True, dropped=["drafts"] if second else [])(Library)
 
 
-class JournaledLibrary(oarlock.Replica):
+class JournaledReplica(oarlock.Replica):
     """Keeps the result of each entry that it executes."""
 
-    def __init__(self, second: bool) -> None:
-        super().__init__(program(second))
+    def __init__(self, kind: type) -> None:
+        super().__init__(kind)
         self.results: list[str] = []
         self.is_active = False
 
@@ -114,7 +114,7 @@ class JournaledLibrary(oarlock.Replica):
 
 
 @contextlib.contextmanager
-def serving(directory: Path, port: int, machine: JournaledLibrary) -> Iterator[tuple[oarlock.Node, Any]]:
+def serving(directory: Path, port: int, machine: JournaledReplica) -> Iterator[tuple[oarlock.Node, Any]]:
     options = oarlock.NodeOptions(directory / "data", cluster="library", members={1: f"127.0.0.1:{port}"})
     library: Any
     with oarlock.Node(options, 1, machine) as node, oarlock.connect(machine.model.kind, node, timeout=TIMEOUT) as library:
@@ -132,12 +132,12 @@ def work(library: Any, numbers: range, second: bool = True) -> None:
 
 def continued(directory: Path, port: int) -> dict[str, Any]:
     """Starts the second program on a store, or on a restore.backup, and executes further commands."""
-    machine = JournaledLibrary(second=True)
+    machine = JournaledReplica(program(second=True))
     with serving(directory, port, machine) as (_, library):
         stored = library.show()
         stored_hash = machine.state_hash()
         work(library, range(20, 24))
-    with serving(directory, port, JournaledLibrary(second=True)) as (_, library):
+    with serving(directory, port, JournaledReplica(program(second=True))) as (_, library):
         final = library.show()
     return {"stored": stored, "final": final, "results": machine.results, "hash": stored_hash, "schema": list(machine.schema())}
 
@@ -148,9 +148,9 @@ def record(to: Path, port: int = 4684) -> None:
     with tempfile.TemporaryDirectory() as temporary:
         live, kept = Path(temporary, "live"), Path(temporary, "kept")
         without_reserve = shutil.ignore_patterns("reserve*")
-        with serving(live, port, JournaledLibrary(second=False)) as (_, library):
+        with serving(live, port, JournaledReplica(program(second=False))) as (_, library):
             work(library, range(12), second=False)
-        machine = JournaledLibrary(second=True)
+        machine = JournaledReplica(program(second=True))
         with serving(live, port, machine) as (node, library):
             deadline = time.monotonic() + TIMEOUT
             while not machine.is_active:

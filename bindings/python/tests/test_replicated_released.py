@@ -29,7 +29,7 @@ import oarlock
 
 DATA = HERE.parents[2] / "internal" / "compat" / "testdata"
 # The releases that wrote test data, and the level of their new groups.
-LEVELS = {"0.3.0": 1, "0.4.0": 2, "0.5.0": 2, "0.6.0": 2, "0.7.0": 2, "0.8.0": 2}
+LEVELS = {"0.3.0": 1, "0.4.0": 2, "0.5.0": 2, "0.6.0": 2, "0.7.0": 2, "0.8.0": 2, "0.9.0": 2}
 
 
 def since(first):
@@ -127,6 +127,15 @@ def test_tables_and_widened_types_of_the_release_are_restored_and_continue(relea
 
     recorded = json.loads((DATA / release / "tables.json").read_text())[source]
     assert released_tables.continued(unpacked(DATA / release / "tables.zip", tmp_path) / source, free_ports(1)) == recorded
+
+
+@since("0.9.0")
+@pytest.mark.parametrize("source", ["log", "snapshot"])
+def test_atomic_commands_of_the_release_replay_and_continue(release, source, tmp_path):
+    import released_atomic
+
+    recorded = json.loads((DATA / release / "atomic.json").read_text())[source]
+    assert released_atomic.continued(unpacked(DATA / release / "atomic.zip", tmp_path) / source, free_ports(1)) == recorded
 
 
 def test_each_level_keeps_the_results_hashes_and_snapshots_of_its_release(release):
