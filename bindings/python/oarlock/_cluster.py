@@ -12,7 +12,6 @@ from typing import Any, Generic, Optional, Union, cast
 from . import _abi, _abi_admin, _abi_node, _abi_testing, _aio_client, _lifecycle
 from ._blocking import BytesLike, forbid_on_machine_thread, run_interruptibly, wait_in_intervals
 from ._calls import CallFuture
-from ._classes._changed_results import show_warning
 from ._client import Client, client_flags
 from ._config import Config
 from ._consistency import Consistency
@@ -25,6 +24,7 @@ from ._operate import Difference
 from ._replica import Replica
 from ._server import Server
 from ._status import ReadFrom, Status
+from ._warnings import show_warning
 from ._worker import MAIN_WORK, SNAPSHOT_WORK, Worker
 
 log = logging.getLogger("oarlock")

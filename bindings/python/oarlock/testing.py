@@ -8,13 +8,13 @@ from typing import Optional, TypeVar
 
 from . import _abi_testing
 from ._checks import Examples, Reopen, run_checks
-from ._classes._changed_results import show_warning
 from ._classes._replicated import get_model
 from ._cluster import Cluster
 from ._machine import StateMachine
 from ._replica import Replica
 from ._report import CheckFailed, Command, Finding, Report
 from ._simulated_calls import CheckedReplica, call_generator, describe_calls
+from ._warnings import show_warning
 
 __all__ = ["CheckFailed", "Cluster", "Command", "Finding", "Report", "check_state_machine", "simulate", "simulate_calls"]
 

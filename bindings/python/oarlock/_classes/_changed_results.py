@@ -6,20 +6,18 @@ from __future__ import annotations
 import collections
 import contextlib
 import datetime
-import inspect
 import itertools
 import logging
-import warnings
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple, Optional
 
-from .._failures import is_ours
 from .._running import LEVEL_MAX
 from .._values._forms import FORMS
 from .._values._objects import attributes_of
 from .._values._state import Writer
 from .._values._subclasses import class_name, find_class
 from .._values._types import ANY, SCALARS, Type
+from .._warnings import show_warning
 from . import _lower_levels
 from ._call_search import find_redirections
 from ._changing_queries import changed_fields
@@ -88,22 +86,6 @@ class ChangedResults:
             if text not in self._shown:
                 self._shown.add(text)
                 show_warning(text)
-
-
-def show_warning(text: str) -> None:
-    """Issues a warning at the application's line. A filter can hide it, but cannot turn it into an exception."""
-    frame = inspect.currentframe()
-    assert frame is not None
-    while frame.f_back is not None and is_ours(frame.f_globals.get("__package__")):
-        frame = frame.f_back
-    file, line = frame.f_code.co_filename, frame.f_lineno
-    try:
-        try:
-            warnings.warn_explicit(text, RuntimeWarning, file, line, frame.f_globals.get("__name__", file))
-        except RuntimeWarning as warning:
-            warnings.showwarning(warning, RuntimeWarning, file, line, None, None)
-    except Exception:  # The program's own showwarning, or a closed stderr, would fail a command on one server alone.
-        log.warning("%s", text, exc_info=True)
 
 
 def _inner_calls(root: Type, packages: frozenset[str]) -> Iterator[str]:

@@ -22,7 +22,7 @@ from .._values._codecs import new_container, progress
 from .._values._objects import RESOURCES, attributes_of, settings_of
 from .._values._records import watched_fields
 from .._values._types import LOOSE, SCALARS, Field, Type
-from ._changed_results import show_warning
+from .._warnings import show_warning
 from ._constructors import resets
 from ._derived import has_changed, is_lazy
 from ._implicit import called_name
