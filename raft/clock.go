@@ -211,7 +211,8 @@ func (n *Node) expiryDeadline() time.Duration {
 	return at
 }
 
-// Tick tells the Node that time has passed. Calling it early or twice does no harm.
+// Tick tells the Node that time has passed. Calling it early or twice does no harm, but now must never be ahead of
+// the server's clock: that would end a promise early.
 func (n *Node) Tick(now time.Duration) {
 	if !n.beginInput(now) {
 		return

@@ -3,34 +3,87 @@ Package raft is the consensus algorithm of oarlock. It does no I/O, reads no clo
 receives events as method calls, and returns the actions that the server must take. The same events and seed always give
 the same result. Applications use package oarlock or server instead.
 
-# Events
+# The safety boundary
 
-Report each event by calling a Node method. Most take the current time, now, which must never decrease within a process
-run:
+Report each event by calling a method of Node. Each method is in one of the four classes below. Only a wrong call in the
+first class can lose a committed entry or cause a stale read. TestFalseHintsBreakNoSafetyInvariant takes the classes from
+this page, and calls every hint with false arguments.
 
+Most methods take now, the time of the server's monotonic clock. It is no hint: it may be stale, but must never be ahead
+of that clock. A time from the future ends a promise early, so a leader's lease could outlast its promises.
+
+Safety depends on these fields of [Config]. The others affect only speed and availability:
+
+	Group, ID, Store    the identity under which the server votes and acknowledges entries
+	Founders, Limits    what the group's bootstrap record fixes for all members
+	Run                 differs at each start, so that an old response confirms no new read
+	Witness             the server has no state, and must not answer queries
+	SnapshotsOnDemand   the state machine keeps its state on disk, so a snapshot may have no file
+	ClockDriftPPM       allows leases, and bounds the error of their clocks
+	ElectionTimeoutMin  with leases, the length of a promise, which must outlast a restart
+
+# Inputs that must be true
+
+	Actions        returns what the server must do; see the rules below
 	Step           a message arrived from another server
-	Tick           time has passed; call it at Deadline
-	Propose        append commands or session entries
-	ReadIndex      begin a linearizable read; Lease answers at once if the leader has a lease
-	ChangeMembership, TransferLeadership, StepDown, PlanMembership
-	               admin requests
+	Committed      the leader has announced a committed entry outside a message
 	Saved          a save (an atomic disk write that the Node requested) is durable
 	Applied        the state machine has executed the log up to an index
-	Executing      the state machine's progress, from which the Node notices a hang
 	Filled         a read of old entries for a follower has completed
 	Snapshotted    a snapshot taken by this server is durable
 	Compacted      a prefix of the log was removed
-	Installed      a snapshot fetched from another server is durable
-	InstallFailed  a snapshot could not be fetched
-	Fetched        another member has fetched a snapshot chunk
 	NeedSnapshot   the state machine cannot be restored from the local disk, or that condition has cleared
-	WantSnapshot   a witness needs a snapshot from the leader, to compact its log
-	SnapshotFirst  members with an empty log get the snapshot, although the log is complete
-	CacheFrom      reports the first log index that the server has cached in memory
-	Unreachable    messages to another server were lost
-	PeerGone       another server's process has ended
-	Congested      messages to or from another server wait behind large ones
-	RaiseRoundTrip the server has measured the link to a member
+	OfferStream    this leader has a stream of its state for a member
+	Fetched        another member has fetched a part of a snapshot that this leader has offered
+	BeginInstall   a stream has arrived completely
+	Installed      a snapshot fetched from another server is durable
+	InstallFailed  a snapshot could not be fetched, and the state is unchanged
+	Quarantine     the state machine differs from the majority's, so it must not be copied
+	KeepQuiet      the cluster time of a quiet group
+
+# Requests
+
+A request may come at any moment. The Node checks it, and refuses it if it is unsafe.
+
+	Propose                           append commands or session entries
+	ReadIndex, Lease                  begin a linearizable read; Lease answers at once if the leader has a lease
+	ChangeMembership, PlanMembership  change the members, or ask what that would do
+	TransferLeadership, StepDown      end this server's leadership
+
+# Hints
+
+A false or missing hint can slow a group down or stop it. It never changes the log, the vote, the commit index or the
+members, and never extends a lease. Only Tick may start an election or append an entry, under the usual rules.
+
+	Tick                                         time has passed; call it at Deadline
+	Unreachable, PeerGone, Incompatible          messages to or from a peer are lost
+	Congested, RaiseRoundTrip, LimitInflight     a link is slow
+	Executing, Restoring, ExcuseApplyLag         the state machine's progress, from which the Node notices a hang
+	SetFull, SetStorageHung, SetStorageProgress  the state of the disk
+	SetBusy, HoldCampaign                        other groups wait for the processor
+	SeekSuccessor, OfferSuccessor, Declined      another member would be a better leader, or a worse one
+	WantSnapshot, SnapshotFirst                  which member should get a snapshot
+	AcceptStreams, TakingSnapshot                in which form and when a snapshot comes
+	Sleep, FollowSleep, Wake                     an idle group becomes quiet, or ends that
+	CacheFrom                                    the first log index that the server has in memory
+	LendSends, TakeSends, ReleaseMemory          buffers
+
+# Getters
+
+A getter changes nothing.
+
+	Status, Role, Term, TermAt, ClusterTime, Memberships  the state of the Node
+	Bootstrap, HasSavedBootstrap, Erased                  the beginning and the end of the replica
+	LastPossibleMatch, Contradiction                      comparisons with another log
+	CanServe, ReadOnly, CheckKindSupported, Hung          what a leader can do now
+	Answers, AllExecute                                   former names of CanServe and CheckKindSupported
+	Deadline, ElectionTimeouts, HeartbeatGapMax           timers
+	CampaignDue, Campaigning, Prospects, AwaitsLeader     elections
+	Successor, DeclinesUntil, SlowRoundTrip               transfers of leadership
+	Inflight, AwaitsAcknowledgement, OverlapsReadRounds   what a leader waits for
+	SnapshotDemand, StreamDemands, Offered                the snapshots that members need
+	CatchingUp, KeepFrom                                  the entries that members need
+	Quiet, IdleAt, Restless, Warm                         quiet groups and the processor's cache
 
 # Actions
 

@@ -250,6 +250,8 @@ func (n *Node) matchesSleep(s *Sleep) bool {
 // KeepQuiet tells a quiet Node the time and its latest contacts with peers. Call it first in each turn of a quiet Node.
 // clusterTime is the leader's cluster time when it went quiet, plus the time for which the leader's server is known to
 // have run since. A follower wakes if Contact.Ended is set.
+//
+// The contacts are hints, but clusterTime must never be too high: it goes into the log, and would end sessions and locks early.
 func (n *Node) KeepQuiet(now time.Duration, clusterTime int64, contacts []Contact) {
 	c := &n.clock
 	if n.fault != nil || !n.quiet.on {

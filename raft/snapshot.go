@@ -130,6 +130,9 @@ func (n *Node) sendOffer(p *progress, meta SnapshotMeta) {
 
 // Fetched tells a leader that a member has downloaded the offered snapshot up to offset. The leader counts a growing
 // offset as progress, so a long download does not abort the change that adds the member.
+//
+// The offset is a hint, but meta must be a snapshot or a stream of this server. The leader may offer it again, and a
+// follower treats every entry that an offer covers as committed.
 func (n *Node) Fetched(now time.Duration, peer ServerID, store StoreID, meta SnapshotMeta, offset int64) {
 	if !n.beginInput(now) {
 		return
