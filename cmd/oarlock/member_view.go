@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 	"text/tabwriter"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -80,8 +79,11 @@ type memberTable struct {
 func newMemberList() *cobra.Command {
 	f := &memberFlags{}
 	c := f.newAdminCommand("list [CONFIG]", "Show the members and their state", groupShownHelp, func(g *adminCall, _ []string) error {
-		at, search, err := g.cluster.AskLeader(g.ctx, g.group, min(g.electionTime(), g.flags.timeout), time.Now())
+		at, search, err := g.cluster.ListMembers(g.ctx, g.group, min(g.electionTime(), g.flags.timeout))
 		if err == nil {
+			if at.Group.ApplyHung {
+				fmt.Fprintf(stderr, "warning: the state machine of the leader, server %d, is slow or hangs; see `oarlock status`\n", at.Status.Server)
+			}
 			defer g.mentionOtherGroups()
 			return g.printMembership(at.Members, at.Status.Server, g.describeWithQuarantine(&at))
 		}

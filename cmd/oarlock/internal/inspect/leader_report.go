@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/oarlock/oarlock/client"
@@ -53,6 +54,55 @@ func (c Cluster) AskLeader(ctx context.Context, group raft.GroupID, waitMax time
 		}
 		clock.Sleep(ctx, retryPause)
 	}
+}
+
+// ListMembers is like AskLeader, but does not wait for a state machine that hangs: the leader confirms its members only after
+// it has executed its log. The report then comes from the leader's status, and has Group.ApplyHung set.
+func (c Cluster) ListMembers(ctx context.Context, group raft.GroupID, waitMax time.Duration) (LeaderReport, *LeaderSearch, error) {
+	since := time.Now()
+	ctx, cancel := context.WithCancel(ctx)
+	var fromStatus *LeaderReport
+	var watcher sync.WaitGroup
+	watcher.Go(func() {
+		for fromStatus == nil && clock.Sleep(ctx, StatusTimeout) {
+			fromStatus = c.askHungLeader(group, since)
+		}
+		cancel()
+	})
+	at, search, err := c.AskLeader(ctx, group, waitMax, since)
+	cancel()
+	watcher.Wait()
+	if err != nil && fromStatus != nil {
+		return *fromStatus, search, nil
+	}
+	return at, search, err
+}
+
+// askHungLeader returns the report of a leader whose state machine hangs, or nil. The leader's membership must be committed,
+// and a majority must have answered the leader after since, because a deposed one may have an old membership.
+func (c Cluster) askHungLeader(group raft.GroupID, since time.Time) *LeaderReport {
+	silenceMax := time.Since(since)
+	leader := c.SearchLeader(group).Leader
+	if leader == nil {
+		return nil
+	}
+	g, _ := leader.Group(group)
+	at := &LeaderReport{Members: g.Membership, Status: leader.Status, Group: g, recentSilence: silenceMax, fromList: leader.FromList}
+	hasMajority := func(voters []raft.Member) bool {
+		count := 0
+		for _, m := range voters {
+			if p, known := at.progress(m); m.Store == at.Status.Store || known && p.Silent < silenceMax {
+				count++
+			}
+		}
+		return count > len(voters)/2
+	}
+	m := g.Membership.Membership
+	isConfirmed := g.Membership.Index <= g.Commit && hasMajority(m.Voters) && (!m.Joint() || hasMajority(m.Outgoing))
+	if !g.ApplyHung || !isConfirmed {
+		return nil
+	}
+	return at
 }
 
 // limitAttempt limits the time in which a leader must confirm its leadership.

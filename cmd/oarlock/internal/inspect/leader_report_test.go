@@ -123,3 +123,61 @@ func TestBusyLeaderIsAwaitedUntilTheDeadline(t *testing.T) {
 		require.Len(t, at.Members.Membership.Voters, 1)
 	})
 }
+
+// hangingMachine blocks in one of its methods until released is closed.
+type hangingMachine struct {
+	statemachine.StateMachine
+	method   string
+	released chan struct{}
+}
+
+func (m hangingMachine) enter(method string) {
+	if method == m.method {
+		<-m.released
+	}
+}
+
+func (m hangingMachine) Apply(entry statemachine.Entry) []byte {
+	m.enter("Apply")
+	return m.StateMachine.Apply(entry)
+}
+
+func (m hangingMachine) Query(query []byte) ([]byte, error) {
+	m.enter("Query")
+	return m.StateMachine.Query(query)
+}
+
+func TestMembersAreListedWhileStateMachinesHang(t *testing.T) {
+	for _, size := range []int{1, 3} {
+		for _, method := range []string{"Apply", "Query"} {
+			bubble.Test(t, func(t *testing.T) {
+				released := make(chan struct{})
+				servers := servertest.Start(t, servertest.Options{
+					Servers: size, Machine: func(raft.ServerID) statemachine.StateMachine { return hangingMachine{kv.New(), method, released} },
+				})
+				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+				defer cancel()
+				require.NoError(t, servers.Client().Barrier(ctx))
+				var caller sync.WaitGroup
+				defer caller.Wait()
+				defer close(released)
+				caller.Go(func() {
+					_, err := servers.Client().Propose(ctx, kv.Put([]byte("key"), nil))
+					assert.NoError(t, err)
+					_, err = servers.Client().Query(ctx, kv.Get([]byte("key")))
+					assert.NoError(t, err)
+				})
+				time.Sleep(10 * time.Millisecond) // The call is running by then, but does not count as hung yet.
+				c := Cluster{Config: config.Default(), Dialer: remote.Dialer{Dial: servers.Network().DialAddress}}
+				for _, id := range servers.IDs() {
+					c.Config.Members = append(c.Config.Members, config.Member{ID: id, Address: memnet.Address(id)})
+				}
+				began := time.Now()
+				at, _, err := c.ListMembers(ctx, raft.DefaultGroup, 2*time.Second)
+				require.NoError(t, err, method)
+				require.Len(t, at.Members.Membership.Voters, size)
+				require.LessOrEqual(t, time.Since(began), 3*time.Second, "%d servers, %s: the time is virtual", size, method)
+			})
+		}
+	}
+}
