@@ -58,7 +58,8 @@ type batchedRead[S any] struct {
 // answered this one.
 func (m *modelMachine[S, C, R]) readInBatch(ctx context.Context, node *Node, read func(S)) error {
 	b := &m.batches
-	if b.readers.Load() < batchedReadersMin || b.paused.Load() || ctx.Err() != nil {
+	looksCancelled := read == nil // A batch would skip the call. Its own query reports the panic.
+	if b.readers.Load() < batchedReadersMin || b.paused.Load() || ctx.Err() != nil || looksCancelled {
 		return errNotBatched
 	}
 	call, ok := b.unused.Get().(*batchedRead[S])

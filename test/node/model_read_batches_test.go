@@ -219,3 +219,24 @@ func TestEachOfManySimultaneousReadsIsCounted(t *testing.T) {
 	readAll(startReadyNode(t, wrapper))
 	require.EqualValues(t, crowd*callsEach, wrapper.queries.Load(), "a wrapper sees a query for each call")
 }
+
+func TestNilFunctionFailsAmongManySimultaneousReads(t *testing.T) {
+	t.Parallel()
+	ctx, m := testcluster.Context(t), wordsModel()
+	n := startReadyNode(t, m.New())
+	var failedBesideBatch atomic.Int64
+	var readers sync.WaitGroup
+	for range crowd {
+		readers.Go(func() {
+			for failedBesideBatch.Load() < crowd && !t.Failed() {
+				wasBatched := false
+				assert.NoError(t, m.Read(ctx, n, func(map[string]int) { wasBatched = isInBatch() }))
+				if wasBatched {
+					assert.ErrorIs(t, m.Read(ctx, n, nil), server.ErrQuery)
+					failedBesideBatch.Add(1)
+				}
+			}
+		})
+	}
+	readers.Wait()
+}
