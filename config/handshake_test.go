@@ -33,8 +33,21 @@ func awaitEndOfSilentConnection(address string) error {
 func TestBegunTLSHandshakeOutlivesAYoungerSilentConnection(t *testing.T) {
 	slowtest.Mark(t)
 	t.Parallel()
-	c, ca := newTestConfig(t, 1), testcluster.NewAuthority(t)
-	address := c.Members[0].Address
+	for _, port := range []string{"one port", "a port for clients"} {
+		t.Run(port, func(t *testing.T) {
+			t.Parallel()
+			c := newTestConfig(t, 1)
+			address := c.Members[0].Address
+			if port != "one port" {
+				address = testcluster.Address(t)
+			}
+			checkSlowHandshake(t, c, address)
+		})
+	}
+}
+
+func checkSlowHandshake(t *testing.T, c *Config, address string) {
+	ca := testcluster.NewAuthority(t)
 	c.Log.Kind, c.Members[0].ClientAddress, c.TLS = LogMemory, address, ca.Issue("server", ServerURI(c.Cluster))
 	startCluster(t, c)
 

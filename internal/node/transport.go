@@ -82,7 +82,7 @@ func (s *Server) openTransport(log persistentlog.PersistentLog, logger *slog.Log
 	s.logger.Info("listening", "address", s.peerBound.String())
 	if spec.Self.ClientAddress != "" && !onePort {
 		address := cmp.Or(spec.Self.ClientListen, spec.Self.ClientAddress)
-		if s.clientListener, err = s.listen(nil, address, files, files.ForClients()); err != nil {
+		if s.clientListener, err = s.listen(nil, address, files, allowSlowHandshakes(files.ForClients())); err != nil {
 			return nil, adviseOnListen(err, "set client_address to an address of this machine, or make it equal to address and set listen")
 		}
 		s.clientBound = s.clientListener.Addr()
@@ -136,7 +136,7 @@ func (s *Server) listen(lent *lentListener, address string, files *certs.Files, 
 // timeout grows (design/clients.md#spare-connections).
 const begunHandshakeTimeout = 15 * time.Second
 
-// allowSlowHandshakes extends the deadline of a connection once it has begun a TLS handshake. The transport cannot do that: it
+// allowSlowHandshakes extends the deadline of a connection once it has begun a TLS handshake. Its reader cannot do that: it
 // sees the first byte only after the handshake, and must soon close a connection that sends nothing. settings may be nil.
 func allowSlowHandshakes(settings *tls.Config) *tls.Config {
 	if settings == nil {

@@ -1,6 +1,7 @@
 package clients
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -69,7 +70,10 @@ func (c *Service) rejectConn(conn net.Conn, why error) {
 		c.rejecting--
 		c.mu.Unlock()
 	}()
-	if conn.SetDeadline(time.Now().Add(closeGracePeriod)) != nil {
+	deadline := time.Now().Add(closeGracePeriod)
+	ctx, cancel := context.WithDeadline(context.Background(), deadline)
+	defer cancel()
+	if shakeHands(ctx, conn) != nil || conn.SetDeadline(deadline) != nil {
 		return
 	}
 	if _, err := conn.Write(wire.AppendClientNotice(nil, why)); err != nil {
