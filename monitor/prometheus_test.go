@@ -3,12 +3,15 @@ package monitor_test
 import (
 	"encoding/json"
 	"fmt"
+	"io/fs"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -22,8 +25,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// startPrometheus starts a Prometheus server that scrapes the targets and evaluates the alerts in deploy/. It returns
-// the server's address.
+// startPrometheus starts a Prometheus server that scrapes the targets as the manual says, and evaluates the alerts in deploy/.
+// Each target has labels with the names of oarlock's. It returns the server's address.
 func startPrometheus(t *testing.T, targets []string) string {
 	command, err := exec.LookPath("prometheus")
 	if err != nil {
@@ -33,9 +36,14 @@ func startPrometheus(t *testing.T, targets []string) string {
 	require.NoError(t, err)
 	dir := t.TempDir()
 	config := filepath.Join(dir, "prometheus.yml")
-	require.NoError(t, os.WriteFile(config, fmt.Appendf(nil,
-		"global: {scrape_interval: 200ms, scrape_timeout: 200ms, evaluation_interval: 200ms}\nrule_files: [%q]\n"+
-			"scrape_configs:\n  - job_name: oarlock\n    static_configs: [{targets: [%s]}]\n", alerts, strings.Join(targets, ", ")), 0o600))
+	manual, err := os.ReadFile("../docs/operate/monitoring.md")
+	require.NoError(t, err)
+	job := regexp.MustCompile(`(?s)scrape_configs:.*?static_configs:\n`).Find(manual)
+	text := fmt.Appendf(nil, "global: {scrape_interval: 200ms, scrape_timeout: 200ms, evaluation_interval: 200ms}\nrule_files: [%q]\n%s", alerts, job)
+	for i, target := range targets {
+		text = fmt.Appendf(text, "      - {targets: [%q], labels: {group: own%d, server: own, stage: own}}\n", target, i)
+	}
+	require.NoError(t, os.WriteFile(config, text, 0o600))
 	address := testcluster.Address(t)
 	var log strings.Builder
 	c := exec.Command(command, "--config.file="+config, "--web.listen-address="+address, "--storage.tsdb.path="+filepath.Join(dir, "data"))
@@ -113,6 +121,24 @@ func TestLeaderTileShowsOnlyThePresentLeader(t *testing.T) {
 	require.NoError(t, err, "%s", output)
 }
 
+func TestEveryShippedScrapeJobKeepsTheLabels(t *testing.T) {
+	job, keeps := regexp.MustCompile(`job_name:|kind: (Pod|Service)Monitor`), regexp.MustCompile(`(?m)^[ -]*honor(_l|L)abels: true`)
+	jobs := 0
+	for _, root := range []string{"../README.md", "../deploy", "../docs", "../examples"} {
+		require.NoError(t, filepath.WalkDir(root, func(path string, _ fs.DirEntry, err error) error {
+			if err != nil || !slices.Contains([]string{".md", ".yml", ".yaml"}, filepath.Ext(path)) {
+				return err
+			}
+			content, err := os.ReadFile(path)
+			found := len(job.FindAll(content, -1))
+			assert.Len(t, keeps.FindAll(content, -1), found, path)
+			jobs += found
+			return err
+		}))
+	}
+	require.Positive(t, jobs)
+}
+
 func TestPrometheusScrapesACluster(t *testing.T) {
 	slowtest.Mark(t)
 	t.Parallel()
@@ -129,6 +155,8 @@ func TestPrometheusScrapesACluster(t *testing.T) {
 	for query, want := range map[string]string{
 		`sum(up{job="oarlock"})`:                                   "3",
 		`sum(oarlock_leader)`:                                      "1",
+		`min(max by (job, group) (oarlock_leader))`:                "1",
+		`count(count by (server) (oarlock_leader))`:                "3",
 		`sum(oarlock_commands_total)`:                              "3",
 		`count(oarlock_follower_lag_entries)`:                      "2",
 		`sum(oarlock_stage_seconds_count{stage="apply"}) > bool 0`: "1",

@@ -1,5 +1,6 @@
 # Alerts for oarlock clusters. Every alert has a test in alerts_test.yml. The scrape job is called "oarlock"; give each
-# cluster a job of its own if you have several, and repeat the first two rules for each job.
+# cluster a job of its own if you have several, and repeat the first two rules for each job. The job needs
+# "honor_labels: true", or a target's label such as "group" replaces the one that these rules use.
 groups:
   - name: oarlock
     rules:
