@@ -40,13 +40,16 @@ func TestImportedRowsAndShardsSurviveChangesOfStorage(t *testing.T) {
 	require.NoError(t, err)
 	c.Add(1)(oarlock.Restore(options("disk"), file))
 
-	space, foreign := filepath.Join(c.Dir(1), "tables", "oarlock-rows.tmp"), filepath.Join(c.Dir(1), "tables", "own")
+	space, foreign := filepath.Join(c.Dir(1), "tables", "oarlock-rows"), filepath.Join(c.Dir(1), "tables", "own")
+	former := space + ".tmp" // A crash of 0.9.0 leaves it.
 	require.NoError(t, os.WriteFile(foreign, nil, 0o600))
 	for i, storage := range []string{"disk", "memory", "disk"} {
 		c.Stop(1)
 		require.NoError(t, os.Mkdir(space, 0o700), "Close removes the working space")
 		require.NoError(t, os.WriteFile(filepath.Join(space, "left by a crash"), nil, 0o600))
+		require.NoError(t, os.MkdirAll(filepath.Join(former, "left by a crash"), 0o700))
 		node := c.Add(1)(oarlock.Start(options(storage)))
+		require.NoDirExists(t, former)
 		_, err = oarlock.Start(options(storage))
 		require.Error(t, err, "the directory is in use")
 		_, err = os.Stat(space)

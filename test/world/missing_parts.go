@@ -83,7 +83,7 @@ func (w *world) missLogs() {
 		// On a log, the server opens its database and its records, which renames some files. It also creates the working
 		// space of its tables anew, as at every start.
 		w.startWithoutLogs(listed, func(path string) bool {
-			isDatabase := strings.Contains(path, "marker.format-version") && !strings.Contains(path, "/oarlock-rows.tmp/")
+			isDatabase := strings.Contains(path, "marker.format-version") && !strings.Contains(path, "/oarlock-rows/")
 			return strings.HasSuffix(path, ".snapshot") || isDatabase
 		})
 	}
