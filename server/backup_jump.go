@@ -65,6 +65,9 @@ func (w *jumpWork) run(a *apply.Applier, stored apply.Stored) (err error) {
 	if err := w.write(image); err != nil {
 		return fmt.Errorf("cannot write the first snapshot of the restored group: %w", err)
 	}
+	if w.machineErr == nil {
+		a.KeepStateFor(w.snapshot)
+	}
 	return nil
 }
 

@@ -26,3 +26,25 @@ func (a *Applier) CaptureAtJump(jump raft.Index, members raft.Membership) (*Imag
 	at.Rules.Catalog.Cluster = raft.ClusterID{}
 	return image, nil
 }
+
+// KeepStateFor declares that the snapshot meta was written from the result of CaptureAtJump, and that its Restore comes
+// next. That call then leaves a state with tables in the machine, instead of building all rows and indexes a second time.
+//
+// Other states are restored anyway. A durable machine must store the new index, and a state that is unused, has no schema or
+// has a problem may differ from its snapshot.
+func (a *Applier) KeepStateFor(meta raft.SnapshotMeta) {
+	hasTables := a.program.HasTables && a.program.IsLayer()
+	isInUse := !a.Untouched() && !a.awaitsFirstVersion() && a.Rules().Schema != nil
+	if !hasTables || !isInUse {
+		return
+	}
+	a.Inspect() // A layer may find a problem only while it writes.
+	if len(a.Inspection().Problems) == 0 {
+		a.keptFor = meta
+	}
+}
+
+// KeepsStateFor reports whether the machine already has the state that Restore would read from a snapshot.
+func (a *Applier) KeepsStateFor(meta raft.SnapshotMeta) bool {
+	return !a.keptFor.IsZero() && a.keptFor.Same(meta)
+}

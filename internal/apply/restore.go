@@ -194,8 +194,10 @@ func (a *Applier) restoreStream(file io.Reader, meta raft.SnapshotMeta) error {
 	if err != nil {
 		return err
 	}
-	if err := a.restoreMachine(r, at.ActiveRules(), meta.Index, a.durableRecords(at, images)); err != nil {
-		return fmt.Errorf("cannot restore at %d: %w", meta.Index, err)
+	if !a.KeepsStateFor(meta) {
+		if err := a.restoreMachine(r, at.ActiveRules(), meta.Index, a.durableRecords(at, images)); err != nil {
+			return fmt.Errorf("cannot restore at %d: %w", meta.Index, err)
+		}
 	}
 	a.adoptSnapshot(meta, at, images)
 	return nil
@@ -219,7 +221,7 @@ func (a *Applier) adoptSnapshot(meta raft.SnapshotMeta, at wire.Applied, images 
 	a.recordChanges.records = nil
 	a.setRules(at.ActiveRules())
 	a.setUpload(wire.Upload{})
-	a.awaitsRestore = false
+	a.awaitsRestore, a.keptFor = false, raft.SnapshotMeta{}
 	a.sessions.limits = LimitsWithDefaults(meta.Limits)
 	a.sessions.restore(images)
 	a.index, a.term, a.clusterTime, a.chain = meta.Index, meta.Term, meta.Time, meta.Chain
@@ -351,6 +353,9 @@ func (a *Applier) replaceState(action string, replace func() error) (err error) 
 	defer a.stateMu.Unlock()
 	defer func() { a.restoreErr = cmp.Or(a.restoreErr, err) }()
 	defer panics.Recover(func() string { return action }, &err)
+	if builder, ok := a.machine.(IndexBuilder); ok {
+		defer builder.InterruptBy(a.ctx)()
+	}
 	if err = replace(); err == nil {
 		a.Inspect()
 		a.watchEarlyWritesFromHere()

@@ -2,11 +2,27 @@ package typed
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 
 	"github.com/oarlock/oarlock/internal/rows"
 )
+
+// InterruptBy makes the building of indexes fail as soon as ctx ends, until undo is called.
+func (s *State) InterruptBy(ctx context.Context) (undo func()) {
+	outer := s.tables.interrupt
+	s.tables.interrupt = ctx
+	return func() { s.tables.interrupt = outer }
+}
+
+// interruption returns why the building of indexes must end, or nil.
+func (s *tableSet) interruption() error {
+	if s.interrupt == nil || s.interrupt.Err() == nil {
+		return nil
+	}
+	return context.Cause(s.interrupt)
+}
 
 // newIndexes returns an empty tree for each index.
 func (t *table) newIndexes() (indexes []rows.Tree) {
@@ -36,14 +52,14 @@ func (t *table) buildIndexes(c *tableContent) error {
 	run := t.newDeriver(t.indexers)
 	runBytesMax := t.set.store.LoadBytesMax()
 	readErr := view.Each(func(key, row []byte) bool {
-		err = run.add(c.codec, key, row)
+		err = cmp.Or(run.add(c.codec, key, row), t.set.interruption())
 		if err == nil && run.size() >= runBytesMax {
-			err = run.moveInto(c.indexes)
+			err = run.moveInto(c.indexes, t.set.interruption)
 		}
 		return err == nil
 	})
 	if err = errors.Join(cmp.Or(readErr, err), view.Close()); err == nil {
-		err = run.moveInto(c.indexes)
+		err = run.moveInto(c.indexes, t.set.interruption)
 	}
 	if err != nil {
 		return fmt.Errorf("oarlock: cannot build the indexes of %s: %w", t.path, err)
@@ -59,12 +75,12 @@ func (d *deriver) size() (bytes int) {
 	return bytes
 }
 
-// moveInto loads each list into its index, and empties it.
-func (d *deriver) moveInto(indexes []rows.Tree) error {
+// moveInto loads each list into its index, and empties it. It ends at the first error of interruption.
+func (d *deriver) moveInto(indexes []rows.Tree, interruption func() error) error {
 	for i, index := range indexes {
 		d.lists[i].sort()
 		for entry := range d.lists[i].all {
-			if err := index.Load(entry, nil); err != nil {
+			if err := cmp.Or(index.Load(entry, nil), interruption()); err != nil {
 				return err
 			}
 		}
