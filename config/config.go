@@ -123,7 +123,7 @@ type Log struct {
 // Snapshots controls when a server takes snapshots. It corresponds to the [snapshots] table.
 type Snapshots struct {
 	// ReplayTime triggers a snapshot when the state machine has spent this much time executing commands since the last
-	// snapshot.
+	// snapshot. With the default value, a state with tables may replay for as long as its restore takes.
 	ReplayTime time.Duration
 	// LogBytes triggers a snapshot when the server has applied this many bytes of log since the last snapshot. The
 	// snapshot may be postponed until the server has applied KeepBytes.

@@ -167,7 +167,7 @@ type GroupOptions struct {
 	// SnapshotReplayTime limits how long log replay takes after a restart. A snapshot is triggered once the state
 	// machine has spent this much time executing commands since the last snapshot. To limit overhead, the interval
 	// between such snapshots is at least ten times the duration of the last snapshot. The setting has no effect on a
-	// statemachine.Durable. Default: 1 s.
+	// statemachine.Durable. Default: 1 s. With that value, a state with tables may replay for as long as its restore takes.
 	SnapshotReplayTime time.Duration
 	// SnapshotLogBytes triggers a snapshot once the log has grown by this many bytes. The snapshot may be postponed
 	// until the log has grown by SnapshotKeepBytes. Default: 256 MiB.
@@ -301,7 +301,7 @@ func (g GroupOptions) withDefaults() GroupOptions {
 	g.ElectionTimeoutMin = cmp.Or(g.ElectionTimeoutMin, electionTimeoutMinDefault)
 	g.ElectionTimeoutMax = cmp.Or(g.ElectionTimeoutMax, 2*g.ElectionTimeoutMin)
 	g.HeartbeatInterval = cmp.Or(g.HeartbeatInterval, g.ElectionTimeoutMin/5)
-	g.SnapshotReplayTime = cmp.Or(g.SnapshotReplayTime, time.Second)
+	g.SnapshotReplayTime = cmp.Or(g.SnapshotReplayTime, defaultSnapshotReplayTime)
 	g.SnapshotLogBytes = cmp.Or(g.SnapshotLogBytes, 256<<20)
 	g.SnapshotKeepBytes = cmp.Or(g.SnapshotKeepBytes, 1<<30)
 	g.CheckInterval = cmp.Or(g.CheckInterval, 4*time.Second)

@@ -23,6 +23,8 @@ const (
 	snapshotTimePerByte = time.Second / (4 << 20)
 	// syncsPerFile is the number of syncs for one snapshot file or record. Writing a snapshot includes the feed's record.
 	syncsPerFile = 3
+	// A snapshot of tables is sure to fit if the remaining time is rowsTimeMargin times its estimate.
+	rowsTimeMargin = 16
 )
 
 // closeBudget is the time that the groups of a server have for their last snapshots.
@@ -108,6 +110,7 @@ type closeSnapshot struct {
 	skipped  error         // set if the time was too short
 
 	led            bool // the replica has been the leader during Close, and may thus have answered later entries
+	hashedFirst    bool // hashFirst has started a hash
 	tried          bool // the last snapshot was started or left out
 	starting       bool // it is being started
 	hashesSnapshot bool // the time also suffices for its hash
@@ -133,7 +136,7 @@ func (c *closeSnapshot) estimate() (snapshot, hash time.Duration) {
 	r := c.r
 	snapshot = time.Duration(r.snapshots.bytes) * snapshotTimePerByte
 	if r.snapshots.measured {
-		snapshot = max(0, r.snapshots.duration-2*syncsPerFile*c.syncTime())
+		snapshot = c.measuredTime()
 	}
 	hash, executed := snapshot, r.snapshots.replayTime
 	isHashMeasured := r.hashes.lastTook > 0
@@ -147,7 +150,28 @@ func (c *closeSnapshot) estimate() (snapshot, hash time.Duration) {
 	if isOnlyHashMeasured || hasGrown {
 		snapshot = hashesPerSnapshot * hash
 	}
-	return snapshot*3/2 + 2*executed, hash*3/2 + 2*executed
+	var rows time.Duration
+	if r.applier.Program().HasTables {
+		// The hash reads no rows, so it predicts only the other fields. Execution beyond the setting is assumed to have
+		// changed only rows.
+		rows, executed = c.rowsTime(), min(executed, r.group.SnapshotReplayTime)
+	}
+	return max(snapshot*3/2+2*executed, rows*3/2), hash*3/2 + 2*executed
+}
+
+// measuredTime returns the duration of the last snapshot, without syncs.
+func (c *closeSnapshot) measuredTime() time.Duration {
+	return max(0, c.r.snapshots.duration-2*syncsPerFile*c.syncTime())
+}
+
+// rowsTime returns the likely duration of a snapshot of tables, if all entries since the last one have added rows.
+func (c *closeSnapshot) rowsTime() time.Duration {
+	s := &c.r.snapshots
+	added := rowsWriteTime(s.logBytes, s.replayTime)
+	if s.measured {
+		return c.measuredTime() + added
+	}
+	return rowsWriteTime(s.bytes, s.restoreTime()) + added
 }
 
 // reserve reports whether some work, and the syncs of a number of files, fit into the time that is left. A step must not
@@ -179,7 +203,8 @@ func (c *closeSnapshot) turn(now time.Duration) {
 	case c.done == nil || c.ending:
 	case !r.hasState() || newest >= c.index:
 		c.finish(now)
-	case r.applied < c.index || r.snapshots.running || len(r.hashes.running) > 0:
+	case r.applied < c.index || len(r.hashes.running) > 0:
+	case c.hashFirst(now) || r.snapshots.running:
 	case !c.startSnapshot(now):
 		c.storeHash(now)
 	}
@@ -225,26 +250,54 @@ func (c *closeSnapshot) startSnapshot(now time.Duration) bool {
 	return c.r.snapshots.running
 }
 
+// hashFirst starts a state hash if a snapshot of tables may outlast Close, and reports whether it has. The estimate for the
+// rows is rough, and a snapshot that began before Close has had none. The hash of tables costs little.
+func (c *closeSnapshot) hashFirst(now time.Duration) bool {
+	r := c.r
+	if c.hashedFirst || c.tried || !r.replay.enabled || !r.applier.Program().HasTables {
+		return false
+	}
+	isSureToFit := !r.snapshots.running && now+rowsTimeMargin*c.rowsTime() < c.budget.until
+	if isSureToFit {
+		return false
+	}
+	if _, hash := c.estimate(); !c.reserve(now, hash, 1) {
+		return false
+	}
+	c.hashedFirst = true
+	c.recordHash(func(now time.Duration) {
+		c.release()
+		r.replay.flush(now, func(time.Duration) {})
+	})
+	return true
+}
+
 // storeHash records a state hash in place of a snapshot.
 func (c *closeSnapshot) storeHash(now time.Duration) {
 	r := c.r
 	c.release()
 	switch _, hash := c.estimate(); {
-	case !r.replay.enabled:
+	case !r.replay.enabled || c.hashedFirst:
 		c.finish(now)
 	case !c.reserve(now, hash, 1):
 		c.skipped = errNoTimeForSnapshot
 		c.finish(now)
 	default:
 		c.ending = true
-		r.hashes.addObserveJob(true, hashOnRequest, func(now time.Duration, o apply.Observation) {
-			r.replay.add(now, o)
-			if r.replay.peers.isPending() { // The hash is held back, so the next run must know which entries were this build's.
-				r.replay.setPending(r.checks.build, r.replay.lastOfOtherBuilds())
-			}
-			c.finish(now)
-		})
+		c.recordHash(c.finish)
 	}
+}
+
+// recordHash hashes the state, adds the hash to the record of the replay checks, and calls then.
+func (c *closeSnapshot) recordHash(then func(now time.Duration)) {
+	r := c.r
+	r.hashes.addObserveJob(true, hashOnRequest, func(now time.Duration, o apply.Observation) {
+		r.replay.add(now, o)
+		if r.replay.peers.isPending() { // The hash is held back, so the next run must know which entries were this build's.
+			r.replay.setPending(r.checks.build, r.replay.lastOfOtherBuilds())
+		}
+		then(now)
+	})
 }
 
 // finish answers Close once the hashes and findings of the replay checks are stored.

@@ -131,7 +131,8 @@ func (s *snapshotter) finishCapture(j *captureJob) {
 	j.origin.logBytes = s.logBytes
 	// Reset the counters for the next snapshot. The captured state includes everything executed so far, and later apply
 	// jobs finish after this job.
-	s.logBytes, s.replayTime, s.duration = 0, 0, j.elapsed
+	s.forgetExecuted()
+	s.duration = j.elapsed
 	if j.retryableErr != nil {
 		s.fail(j.retryableErr)
 		return
@@ -143,7 +144,8 @@ func (s *snapshotter) finishCapture(j *captureJob) {
 }
 
 func (s *snapshotter) finishWrite(j *writeJob) {
-	s.duration += j.elapsed - j.paused
+	s.writeTime = j.elapsed - j.paused
+	s.duration += s.writeTime
 	s.measured = j.retryableErr == nil
 	if j.routine {
 		s.stagger.writeTime = j.elapsed

@@ -11,13 +11,15 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// measureJob estimates the size of the log that was already on disk when the server started. It runs once, before the
-// first snapshot after startup, or as soon as the server has several groups.
+// measureJob estimates the size of the log that was already on disk when the server started. It runs once: before the
+// first snapshot after startup, as soon as the server has several groups, or at the start of a Durable that is ahead of the
+// snapshot pointer.
 type measureJob struct {
 	jobResult
 	log      persistentlog.PersistentLog
 	group    raft.GroupID
 	from, to raft.Index // the range of entries to measure: [from, to)
+	optional bool       // no compaction waits for the result, so a failure is left to the next attempt
 	marks    []logMark
 	failedAt raft.Index // the last entry of the range that could not be read
 }
@@ -68,12 +70,47 @@ func (j *measureJob) finish(r *replica, _ time.Duration) {
 }
 
 // measureLog starts a measureJob for the entries of earlier process runs. Later calls do nothing.
-func (l *logRetention) measureLog() {
-	sizes := &l.sizes
+func (l *logRetention) measureLog() { l.startMeasureJob(false) }
+
+func (l *logRetention) startMeasureJob(optional bool) {
+	r, sizes := l.r, &l.sizes
 	if sizes.unmeasuredFrom < sizes.unmeasuredTo {
-		l.r.addJob(&measureJob{log: l.r.shared.options.Log, group: l.r.group.ID, from: sizes.unmeasuredFrom, to: sizes.unmeasuredTo})
+		r.addJob(&measureJob{log: r.shared.options.Log, group: r.group.ID, from: sizes.unmeasuredFrom, to: sizes.unmeasuredTo, optional: optional})
 	}
 	sizes.unmeasuredFrom, sizes.unmeasuredTo = 0, 0
+}
+
+// countEarlierRuns has the entries from the snapshot pointer through index added to logBytes. A Durable does not execute
+// them again, so a server that restarts often would otherwise never compact its log.
+func (s *snapshotter) countEarlierRuns(index raft.Index) {
+	if index <= s.newestIndex {
+		return
+	}
+	s.uncountedThrough = index
+	if !s.r.shared.logBudget.several.Load() { // With several groups, the log budget starts the same job in this turn.
+		s.r.retention.startMeasureJob(true)
+	}
+}
+
+// noteMeasured completes countEarlierRuns, unless a snapshot has covered those entries meanwhile.
+func (s *snapshotter) noteMeasured(j *measureJob) {
+	if s.uncountedThrough > s.newestIndex {
+		s.logBytes += j.bytesBefore(s.uncountedThrough+1) - j.bytesBefore(s.newestIndex+1)
+	}
+	s.uncountedThrough = 0
+}
+
+// bytesBefore returns the size of the log below an index, relative to the end of the measured range like logMark.bytes.
+func (j *measureJob) bytesBefore(index raft.Index) int64 {
+	next := logMark{index: j.to}
+	for _, m := range slices.Backward(j.marks) {
+		if m.index <= index {
+			share := float64(min(index, next.index)-m.index) / float64(next.index-m.index)
+			return m.bytes + int64(share*float64(next.bytes-m.bytes))
+		}
+		next = m
+	}
+	return next.bytes
 }
 
 // afterMeasuring calls then in a later turn, once the size of the whole log is known.
@@ -83,7 +120,11 @@ func (l *logRetention) afterMeasuring(then func(time.Duration, *funcJob)) {
 }
 
 func (l *logRetention) finishMeasure(j *measureJob) {
+	l.r.snapshots.noteMeasured(j)
 	switch {
+	case j.err != nil && j.optional: // A start must not stop for old entries that it does not need.
+		l.sizes.unmeasuredFrom, l.sizes.unmeasuredTo = j.from, j.to
+		return
 	case errors.Is(j.err, persistentlog.ErrDamaged) && l.r.shared.logBudget.several.Load():
 		// Report the damage, but keep running. Every group's log is measured at startup, and damage to old entries that
 		// nobody needs must not stop all groups.

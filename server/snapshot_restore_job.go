@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"sync/atomic"
@@ -24,7 +25,11 @@ type restoreJob struct {
 	jump      *jumpWork     // raises the term and index at the first start after a restore from a backup; else nil
 
 	recovery      apply.Recovery
-	restoredIndex raft.Index // the last entry that the restored state includes
+	hasRestored   bool          // the first step has ended
+	keptState     bool          // the machine already had the snapshot's state
+	sharers       int32         // how many replicas were restoring at the same time
+	took          time.Duration // the duration of the first step
+	restoredIndex raft.Index    // the last entry that the restored state includes
 	nextTimer     int64
 	hasTimer      bool
 }
@@ -32,29 +37,48 @@ type restoreJob struct {
 // Lane implements job.
 func (j *restoreJob) Lane() laneID { return queueApply }
 
-// Step implements job.
+// Took records the duration of the restore, and ignores that of a jump. See stepTimer.
+func (j *restoreJob) Took(d time.Duration) { j.took = cmp.Or(j.took, d) }
+
+// Step implements job. The first step restores the state, and a second one prepares a pending jump.
 func (j *restoreJob) Step() (done bool) {
 	done = true
 	defer panics.Recover(func() string { return fmt.Sprintf("find the next timer after entry %d", j.restoredIndex) }, &j.err)
 	if j.stored.Snapshot.Index > 0 {
-		j.running.Add(1)
-		defer j.running.Add(-1)
+		j.sharers = j.running.Add(1)
+		defer func() { j.sharers = max(j.sharers, j.running.Add(-1)+1) }()
 	}
-	if j.atStartup {
-		j.recovery, j.err = j.applier.Start(j.stored)
-	} else {
-		j.err = j.applier.Restore(j.stored.Snapshot)
-	}
-	if j.err == nil && j.recovery.Lost == nil && j.jump != nil {
+	isJumpStep := j.hasRestored
+	switch {
+	case isJumpStep:
 		j.recovery.Empty.Store() // store the empty state now, before j.jump.run takes a snapshot
 		j.recovery.Empty = nil
 		j.err = j.jump.run(j.applier, j.stored)
+	case j.atStartup:
+		j.recovery, j.err = j.applier.Start(j.stored)
+	default:
+		j.keptState = j.applier.KeepsStateFor(j.stored.Snapshot)
+		j.err = j.applier.Restore(j.stored.Snapshot)
 	}
-	if j.err == nil && j.recovery.Lost == nil {
-		j.restoredIndex = j.applier.Applied()
-		j.nextTimer, j.hasTimer = j.applier.NextDue()
+	j.hasRestored = true
+	if j.err != nil || j.recovery.Lost != nil {
+		return true
 	}
-	return done
+	if j.jump != nil && !isJumpStep {
+		return false
+	}
+	j.restoredIndex = j.applier.Applied()
+	j.nextTimer, j.hasTimer = j.applier.NextDue()
+	return true
+}
+
+// noteRestore records what the restore of a snapshot file has cost.
+func (s *snapshotter) noteRestore(j *restoreJob) {
+	hasReadFile := j.stored.Snapshot.Size > 0 && !j.keptState && j.recovery.Damaged == nil
+	if hasReadFile {
+		// Count only this group's part of the time, as for applyJob.sharedTime.
+		s.lastRestore = timedRestore{bytes: j.stored.Snapshot.Size, took: j.took / time.Duration(max(j.sharers, 1))}
+	}
 }
 
 // restoreNotes reports a restore in progress. The verdict counts such a server, because it votes and stores entries.
@@ -93,6 +117,7 @@ func (j *restoreJob) finish(r *replica, now time.Duration) {
 		r.handleLostState(now, j.recovery.Lost)
 		return
 	}
+	r.snapshots.noteRestore(j)
 	if j.jump != nil {
 		if r.installJump(now, j.jump) {
 			return
@@ -119,6 +144,9 @@ func (j *restoreJob) finish(r *replica, now time.Duration) {
 	r.restored = true
 	r.nextToApply, r.applied = max(r.nextToApply, j.restoredIndex+1), max(r.applied, j.restoredIndex)
 	r.snapshots.updateReserve()
+	if j.atStartup && r.restoring.IsZero() {
+		r.snapshots.countEarlierRuns(j.restoredIndex)
+	}
 	r.inflight.failCovered()
 	r.checks.restart(now, j)
 	r.node.Applied(now, r.applied, j.nextTimer, j.hasTimer)

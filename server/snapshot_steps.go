@@ -23,7 +23,10 @@ type snapshotter struct {
 	replayTime           time.Duration     // the time that executing those entries took
 	startedAt            time.Duration     // when the last snapshot was started
 	duration             time.Duration     // how long capturing and writing the last snapshot took
+	writeTime            time.Duration     // how long the last write took, without the capture
 	measured             bool              // duration describes a whole snapshot, and no other state was installed since
+	lastRestore          timedRestore
+	uncountedThrough     raft.Index // logBytes lacks the entries up to this one, which earlier process runs have executed
 	wanted               bool
 	required             bool       // the wanted or running snapshot must move even a frozen pointer; see wayBack
 	suggested            raft.Index // an entry that an optional snapshot should cover
@@ -117,6 +120,9 @@ func (s *snapshotter) noteExecuted(bytes int64, took time.Duration) {
 	s.replayTime += took
 }
 
+// forgetExecuted resets the size and the time that a restart would replay, because a snapshot covers all executed entries.
+func (s *snapshotter) forgetExecuted() { s.logBytes, s.replayTime, s.uncountedThrough = 0, 0, 0 }
+
 // noteRollback requests a snapshot, so that a restart need not repeat the rollback. It also allows the removal of the
 // snapshot that was kept for the trial restore.
 func (s *snapshotter) noteRollback() { s.wanted, s.demand.keepUntil = true, 0 }
@@ -154,7 +160,7 @@ func (s *snapshotter) requestForFollower(now time.Duration) {
 func (s *snapshotter) turn(now time.Duration) {
 	r := s.r
 	if !r.restoring.IsZero() {
-		s.logBytes, s.replayTime = 0, 0 // a restart would replay only the entries after the installed snapshot
+		s.forgetExecuted() // a restart would replay only the entries after the installed snapshot
 		s.measured = false
 	}
 	if s.demand.syncs {
@@ -174,7 +180,7 @@ func (s *snapshotter) turn(now time.Duration) {
 	}
 	if !s.isWanted() && r.applied <= s.newestIndex && r.nextToApply == r.applied+1 {
 		s.currentCalls, s.nextCalls = append(s.currentCalls, s.nextCalls...), s.nextCalls[:0]
-		s.logBytes, s.replayTime = 0, 0
+		s.forgetExecuted()
 		s.answerCalls(nil) // the newest snapshot is up to date
 		return
 	}
@@ -251,7 +257,7 @@ func (s *snapshotter) nextSnapshotTime() time.Duration {
 		return max(rested, s.startedAt+snapshotRetryDelay<<min(s.failures-1, snapshotRetryDoublings))
 	case s.newestIndex < s.forWitness && s.forWitness <= r.applied:
 		return rested
-	case !r.applier.Durable() && s.replayTime >= r.group.SnapshotReplayTime:
+	case !r.applier.Durable() && s.replayTime >= s.replayTimeMax():
 		return rested
 	}
 	return raft.Never

@@ -38,9 +38,10 @@ func (s *snapshotter) finishSync(now time.Duration, j *syncJob) {
 	case s.hasFile() && now < s.nextSyncTime(now): // keep the snapshot file, which was requested during the sync
 		s.running = false
 	case j.point.Same(s.pointer):
-		s.logBytes = 0
+		s.forgetExecuted()
 		s.finishOnDemand(now, j.point, false)
 	default:
-		s.logBytes, s.written = 0, &j.point
+		s.forgetExecuted()
+		s.written = &j.point
 	}
 }
