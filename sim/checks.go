@@ -111,7 +111,8 @@ var (
 	checkFilesRemoved  = &check{102, "snapshots on demand are removed when nobody needs them", nil}
 	checkStateRegained = &check{103, "a machine that has lost its storage serves nothing, and regains its state if one voter has it", nil}
 
-	checkLogBudget = &check{120, "when nothing fails, the logs of a server with several groups fit one budget", nil}
+	checkLogBudget   = &check{120, "when nothing fails, the logs of a server with several groups fit one budget", nil}
+	checkSnapshotDue = &check{121, "when nothing fails, the entries after a snapshot stay within their limit, also across restarts", nil}
 
 	checkWitnessIdle     = &check{140, "a witness executes nothing, appends no request, and takes no transfer", witnessExecutesNothing}
 	checkWitnessPassesOn = &check{141, "writes that only witnesses still have reach the remaining server", nil}
@@ -134,7 +135,7 @@ var allChecks = []*check{
 	checkNoFalseReport, checkDifferenceFound, checkQuarantined,
 	checkFeed, checkFeedCoverage, checkProposalIndex,
 	checkSynced, checkOnDemand, checkFilesRemoved, checkStateRegained,
-	checkLogBudget,
+	checkLogBudget, checkSnapshotDue,
 	checkFollowerWakes, checkLeaderWakes, checkGoesQuiet, checkQuietTime, checkQuietStays, checkQuietStatus, checkQuietDisk, checkSlotsRotate,
 	checkStallReported, checkSickGivesWay, checkSickStaysOut,
 	checkWakeUp, checkWaiterForward, checkWaiterLeaves,

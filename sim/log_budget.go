@@ -34,11 +34,38 @@ func (o *groupOracle) checkCompaction(r *replica, through raft.Index) {
 	}
 }
 
-// checkLogBudgets waits until the logs of each server fit their budget.
+// checkLogBudgets waits until the logs of each server fit their budget, and no snapshot is overdue.
 func (w *world) checkLogBudgets() {
+	w.waitFor(convergenceTimeout, checkSnapshotDue, w.overdueSnapshot)
 	if w.plan.Groups > 1 {
 		w.waitFor(convergenceTimeout, checkLogBudget, w.exceededLogBudget)
 	}
+}
+
+// overdueSnapshot names a replica with too many entries after its snapshot pointer, or returns "". It counts the entries of
+// all process runs.
+func (w *world) overdueSnapshot() string {
+	most := max(w.plan.SnapshotLogBytes, w.plan.SnapshotKeepBytes)*5/4 + logSlackBytes
+	for _, h := range w.hosts {
+		if !h.up || !h.hasIntactStore() || h.snapshotCorrupted || h.witness {
+			continue
+		}
+		for g, r := range h.replicas {
+			if !w.canCompact(g, r) {
+				continue
+			}
+			st := r.core.Status()
+			if bytes := r.logBytes(st.Snapshot+1, st.Next); bytes > most {
+				return sprintf("server %v group %d has %d bytes after its snapshot, but its settings allow %d", h, r.group, bytes, most)
+			}
+		}
+	}
+	return ""
+}
+
+// canCompact reports whether nothing excuses a long log of a server's replica with the number g.
+func (w *world) canCompact(g int, r *replica) bool {
+	return w.isMember(g, r.host) && r.core.Err() == nil && r.core.CheckServable(math.MaxInt64) == nil && !r.snapshotFailed
 }
 
 // exceededLogBudget names a server whose logs are too large, or returns "".
@@ -53,7 +80,7 @@ func (w *world) exceededLogBudget() string {
 		}
 		var bytes int64
 		for g, r := range h.replicas {
-			if st := r.core.Status(); w.isMember(g, h) && r.core.Err() == nil && r.core.CheckServable(math.MaxInt64) == nil && !r.snapshotFailed {
+			if st := r.core.Status(); w.canCompact(g, r) {
 				bytes, most = bytes+r.logBytes(st.First, st.Next), most+logSlackBytes
 			}
 		}
