@@ -20,7 +20,7 @@
 ##    RUN=bugs sim shards torture random edits tables python python-bugs bindings soak fuzz race
 ## make sim      simulate RUNS (1000) clusters, starting at seed FROM (random)
 ## make torture  test each log with disk faults: RUNS (2000) histories, starting at FROM
-## make mutants  check that the tests find each known bug; ONLY=pattern selects, FROM=n uses new seeds
+## make mutants  check that tests find each planted bug; ONLY=pattern selects, FROM=n uses new seeds
 ## make bench    compare with etcd and other libraries (45 min); rewrites docs/reference/performance.md
 ##               ONLY='writes reads' or bench-bindings selects tables; bench-micro runs Go's benchmarks
 ## docs/dev/testing.md and docs/dev/world.md describe the tests and their variables.
@@ -132,8 +132,8 @@ torture: tools
 
 # `go run` would not pass a signal on to the command.
 mutants: tools
-	@GO="$(GO)" && . scripts/flags.sh && "$$GO" build -o build/known-bugs ./sim/mutants && \
-		exec build/known-bugs -go="$$GO" -overlay="$$overlay" -only="$(ONLY)" $(RUNS:%=-runs=%) $(FROM:%=-from=%) $(SAMPLE:%=-sample=%)
+	@GO="$(GO)" && . scripts/flags.sh && "$$GO" build -o build/planted-bugs ./sim/mutants && \
+		exec build/planted-bugs -go="$$GO" -overlay="$$overlay" -only="$(ONLY)" $(RUNS:%=-runs=%) $(FROM:%=-from=%) $(SAMPLE:%=-sample=%)
 
 bench: lib
 	@sh scripts/python.sh venv

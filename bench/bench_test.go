@@ -304,7 +304,7 @@ func TestSummaryNamesEveryRowThatIsNotWon(t *testing.T) {
 	}
 	results := []result{row("won", 200), row("lost", 50), row("noisy", 90, 160), row("unfair", 1)}
 	got := summarize("Rows", ratio{of: "own", to: []string{"peer"}, omit: "unfair"}, results)
-	want := "Rows: 0.50 to 2.00 times the rate.\n\n- Slower: lost, with 0.50 (0.50–0.50).\n- A tie: noisy, with 1.20 (0.90–1.60).\n"
+	want := "Rows: 0.50 to 2.00 times the rate.\n\n- Slower: lost, with 0.50.\n- A tie: noisy, with 1.20.\n"
 	if got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}

@@ -223,9 +223,9 @@ func summarize(subject string, of ratio, results []result) string {
 		medians = append(medians, e.median)
 		switch {
 		case e.high != 0 && e.high < 1:
-			notWon += fmt.Sprintf("- Slower: %s, with %s.\n", r.title, e)
+			notWon += fmt.Sprintf("- Slower: %s, with %.2f.\n", r.title, e.median)
 		case e.low <= 1:
-			notWon += fmt.Sprintf("- A tie: %s, with %s.\n", r.title, e)
+			notWon += fmt.Sprintf("- A tie: %s, with %.2f.\n", r.title, e.median)
 		}
 	}
 	return fmt.Sprintf("%s: %.2f to %.2f times the rate.\n\n%s", subject, slices.Min(medians), slices.Max(medians), notWon)

@@ -26,7 +26,7 @@ base=$(since)
 	exit 1
 }
 changed=$({ git diff --name-only "$base" && git ls-files --others --exclude-standard; } | sort -u)
-# The known bugs in sim/mutants are patches, which must still apply after the code has changed.
+# The planted bugs in sim/mutants are patches, which must still apply after the code has changed.
 grep -h '^--- ' sim/mutants/*/*.patch | cut -c 5- | grep -q -x -F "$changed" && changed="$changed
 sim/mutants/bugs"
 

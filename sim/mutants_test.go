@@ -14,7 +14,7 @@ import (
 
 var simSeek = flag.Uint64("sim.seek", 0, "run -sim.runs seeds from this one until one fails (used by make mutants)")
 
-// `make mutants` runs this test once for each known bug. The test prints each seed before it runs, and finally the
+// `make mutants` runs this test once for each planted bug. The test prints each seed before it runs, and finally the
 // first failure.
 func TestSearchForTheFirstFailingSeed(t *testing.T) {
 	slowtest.Mark(t)

@@ -9,7 +9,7 @@ import (
 	"strconv"
 )
 
-// builder compiles the tests of a simulator, with or without a known bug.
+// builder compiles the tests of a simulator, with or without a planted bug.
 type builder struct {
 	goTool string // the path of the go command
 	root   string // the root directory of the module

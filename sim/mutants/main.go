@@ -1,4 +1,4 @@
-// Command mutants tests the tests: it inserts known bugs into oarlock, one at a time, and checks that each is found.
+// Command mutants tests the tests: it inserts planted bugs into oarlock, one at a time, and checks that each is found.
 // As a control, the seed or the test that finds a bug must pass without it. `make mutants` runs the command, and
 // docs/dev/mutants.md describes it.
 //
@@ -26,7 +26,7 @@ const (
 	buildDir   = "build/mutants" // emptied at the start, and removed at the end unless -keep is given
 )
 
-// The folders of known bugs, in mutantsDir.
+// The folders of planted bugs, in mutantsDir.
 const (
 	simulatorBugs = "bugs"
 	testBugs      = "tests"

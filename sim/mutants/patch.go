@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// bug is a known bug: its description, and the edits that insert it into the code.
+// bug is a planted bug: its description, and the edits that insert it into the code.
 type bug struct {
 	name   string // the name of the patch file, without the suffix
 	folder string // the folder of that file, in mutantsDir

@@ -4,16 +4,17 @@ import (
 	"fmt"
 	"go/ast"
 	"os"
-	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
 )
 
-// These patterns match the references that docs/dev/testing.md may contain in backticks.
+const propertiesPage = "docs/dev/what-must-hold.md"
+
+// These patterns match the references that a page about tests may contain in backticks.
 var (
 	quoted     = regexp.MustCompile("`([^`]+)`")
-	goTest     = regexp.MustCompile(`^([a-z/]+)\.((?:Test|Fuzz)[A-Za-z0-9]+)$`)
+	goTest     = regexp.MustCompile(`^([a-z0-9/]+)\.((?:Test|Fuzz)[A-Za-z0-9]+)$`)
 	storyName  = regexp.MustCompile(`^story: (\w+)$`)
 	suitePart  = regexp.MustCompile(`^(logtest|transporttest|smtest): "?([^"]+)"?$`)
 	simRule    = regexp.MustCompile(`^sim rule (\d+)$`)
@@ -120,16 +121,10 @@ func testingFaults(page string, tests map[string]bool, read func(string) string)
 }
 
 func TestEveryTestThatThePageNamesExists(t *testing.T) {
-	root := moduleRoot(t)
-	read := func(name string) string {
-		b, err := os.ReadFile(filepath.Join(root, filepath.FromSlash(name)))
-		if err != nil {
-			return ""
-		}
-		return string(b)
-	}
-	faults, rows := testingFaults(documents(t)["docs/dev/testing.md"], testNames(t), read)
-	for _, m := range regexp.MustCompile("`([a-z_/]+\\.go)`").FindAllStringSubmatch(documents(t)["docs/dev/testing.md"], -1) {
+	read := readerOfModule(t)
+	pages := documents(t)["docs/dev/testing.md"] + documents(t)[propertiesPage]
+	faults, rows := testingFaults(pages, testNames(t), read)
+	for _, m := range regexp.MustCompile("`([a-z_/]+\\.go)`").FindAllStringSubmatch(pages, -1) {
 		if strings.Contains(m[1], "/") && read(m[1]) == "" {
 			faults = append(faults, m[1]+": no such file")
 		}
@@ -137,12 +132,12 @@ func TestEveryTestThatThePageNamesExists(t *testing.T) {
 	if rows < 90 {
 		faults = append(faults, fmt.Sprintf("only %d rows are read: the pattern is broken", rows))
 	}
-	report(t, "docs/dev/testing.md", faults)
+	report(t, "docs/dev/testing.md and "+propertiesPage, faults)
 }
 
-// Each known bug in sim/mutants names the row of docs/dev/testing.md that it violates.
-func TestKnownBugsReferToExistingRows(t *testing.T) {
-	page := documents(t)["docs/dev/testing.md"]
+// Each planted bug in sim/mutants names the row of docs/dev/what-must-hold.md that it violates.
+func TestPlantedBugsReferToExistingRows(t *testing.T) {
+	page := documents(t)[propertiesPage]
 	number := regexp.MustCompile(`\b[A-Z]\d\d\b`)
 	var missing []string
 	named := 0
@@ -169,7 +164,7 @@ func TestKnownBugsReferToExistingRows(t *testing.T) {
 	if named == 0 {
 		t.Error("no bug says what it stands for: the pattern is broken")
 	}
-	report(t, "rows that known bugs stand for", missing)
+	report(t, "rows that planted bugs stand for", missing)
 }
 
 func TestTestingRuleFindsMissingTests(t *testing.T) {

@@ -95,7 +95,7 @@ func TestSameSeedProducesAnIdenticalTrace(t *testing.T) {
 	}
 }
 
-// `make mutants` runs this test once for each known bug. It prints each seed before it runs, and finally the first failure.
+// `make mutants` runs this test once for each planted bug. It prints each seed before it runs, and finally the first failure.
 func TestSearchForTheFirstFailingSeed(t *testing.T) {
 	slowtest.Mark(t)
 	if *simSeek == 0 {
