@@ -271,7 +271,7 @@ func TestOpaqueTypesAreRefusedWhereARestoreWouldChangeThem(t *testing.T) {
 		"key contains a pointer":         map[url.URL]int{},
 		"embeds big.Int":                 struct{ *big.Int }{},
 	} {
-		require.ErrorContains(t, checkType(reflect.TypeOf(value), false), want)
+		require.ErrorContains(t, checkType(reflect.TypeOf(value), inState), want)
 	}
 }
 

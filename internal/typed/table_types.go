@@ -31,14 +31,25 @@ func checkTable(t reflect.Type, path string) error {
 	if _, err := describeTableKey(key, path+"'s key"); err != nil {
 		return err
 	}
-	if err := (typeChecker{seen: map[reflect.Type]bool{}}).check(row, path+"'s row"); err != nil {
+	checker := newTypeChecker(row, inRow)
+	if err := checker.check(row, path+"'s row"); err != nil {
 		return err
 	}
-	r, description := newRowTree(row, path)
+	if checker.hasSeen(lacksDescriptor) { // checkAgain does the rest.
+		return nil
+	}
+	r, description := newRowTree(row, path, nil)
 	for _, item := range append(r.items, path+" "+description) {
-		if place, description, _ := strings.Cut(item, " "); strings.Contains(description, "^") {
+		switch place, description, _ := strings.Cut(item, " "); {
+		case strings.Contains(description, messageDescription+"^"):
+			return fmt.Errorf("%s makes the table's rows recursive; store each part as a row, with the keys of its children, "+
+				"or let the caller encode that message into a field of bytes", place)
+		case strings.Contains(description, "^"):
 			return fmt.Errorf("%s makes the table's rows recursive; store each part as a row, with the keys of its children", place)
 		}
+	}
+	if len(r.items) > itemsMax && checker.hasSeen(func(t reflect.Type) bool { return t.Kind() == reflect.Pointer }) {
+		return errTooManyPaths // Only nodes with a path follow pointers.
 	}
 	if reaches(row, hasTimeInKey, map[reflect.Type]bool{}) { // Get returns times in UTC, which would be other keys.
 		return fmt.Errorf("%s's row has a map with a time in its key; use the time's UnixNano as the key", path)
@@ -103,8 +114,8 @@ func describeTableKey(t reflect.Type, path string) (string, error) {
 }
 
 // newRowTree returns the tree of the rows of the table at path, and the description of their type.
-func newRowTree(row reflect.Type, path string) (r *tree, description string) {
-	r = &tree{role: stateRoot, pathless: map[reflect.Type]*node{}}
+func newRowTree(row reflect.Type, path string, dropped []droppedNumbers) (r *tree, description string) {
+	r = &tree{role: stateRoot, isRow: true, pathless: map[reflect.Type]*node{}, messages: newMessageNodes(dropped)}
 	r.root, description = r.build(row, path+"[]", reflect.Value{})
 	return r, description
 }
@@ -115,7 +126,7 @@ func (r *tree) buildTables(n *node) {
 		path := n.path + "." + f.name
 		key, row := tableTypes(f.typ)
 		keyDescription, _ := describeTableKey(key, path) // checkTable has accepted the type.
-		rows, rowDescription := newRowTree(row, path)
+		rows, rowDescription := newRowTree(row, path, r.messages.dropped)
 		f.node, f.description = rows.root, "table["+keyDescription+"]"+rowDescription
 		rows.items = append(rows.items, path+" "+f.description)
 		r.items, r.tableItems = append(r.items, rows.items...), append(r.tableItems, rows.items...)

@@ -25,8 +25,18 @@ const (
 
 var errNotUTC = errors.New("a time is not in UTC, and a snapshot would lose its zone; store t.UTC()")
 
+// wrapsTime reports whether t is a struct that only embeds a time.Time, usually to give it another form in JSON. Rows and
+// calls treat it as that time, because its inherited methods would keep the zone.
+func wrapsTime(t reflect.Type) bool {
+	return t.Kind() == reflect.Struct && t.NumField() == 1 && t.Field(0).Anonymous && t.Field(0).Type == timeType
+}
+
+// timeOf returns the time in a value of timeKind.
 func timeOf(v reflect.Value) time.Time {
-	t, _ := reflect.TypeAssert[time.Time](v)
+	t, ok := reflect.TypeAssert[time.Time](v)
+	if !ok {
+		return timeOf(v.Field(0))
+	}
 	return t
 }
 
@@ -93,7 +103,8 @@ func (d *decoder) time(v reflect.Value) error {
 	if nanos >= uint64(time.Second) {
 		return fmt.Errorf("a timestamp has %d nanoseconds, which is more than a second", nanos)
 	}
-	*v.Addr().Interface().(*time.Time) = time.Unix(int64(seconds), int64(nanos)).UTC() // Value.Set would allocate a copy.
+	// Value.Set would allocate a copy. A struct that wraps a time has the same address.
+	*(*time.Time)(v.Addr().UnsafePointer()) = time.Unix(int64(seconds), int64(nanos)).UTC()
 	return nil
 }
 

@@ -93,8 +93,9 @@ func randomRow(r *rand.Rand) row {
 		Ratio: pick(r, 0, math.Copysign(0, -1), 1.5, math.NaN(), math.Float64frombits(math.MaxUint64)),
 		Seen:  pick(r, time.Time{}, time.Unix(0, 0).UTC()), Address: pick(r, netip.Addr{}, netip.MustParseAddr("fe80::1%eth0")),
 		Inner: some(), Parts: []part{some(), some()}[:r.IntN(3)], Pair: [2]part{some(), some()},
-		Urgency: struct{ Level slog.Level }{pick(r, slog.LevelInfo, slog.LevelWarn)},
-		Cells:   pick(r, nil, map[struct{ X, Y int8 }]part{{0, 0}: some(), {1, int8(r.IntN(3))}: some()}),
+		Urgency:   struct{ Level slog.Level }{pick(r, slog.LevelInfo, slog.LevelWarn)},
+		Cells:     pick(r, nil, map[struct{ X, Y int8 }]part{{0, 0}: some(), {1, int8(r.IntN(3))}: some()}),
+		Optionals: randomOptionals(r, some),
 	}
 }
 
@@ -366,7 +367,8 @@ func TestTablesEqualPlainMapsThroughReleasesRestartsAndRollbacks(t *testing.T) {
 func TestStatesHaveEqualHashesExactlyIfTheyAreEqual(t *testing.T) {
 	r, m := rand.New(rand.NewPCG(testcluster.Seed(t), 0)), releases[0]()
 	states, hashes := map[uint64]string{}, map[string]uint64{}
-	fields := []string{"Count", "Name", "Data", "Ratio", "Seen", "Address", "Inner", "Parts", "Pair", "Cells", "Urgency"}
+	fields := []string{"Count", "Name", "Data", "Ratio", "Seen", "Address", "Inner", "Parts", "Pair", "Cells", "Urgency",
+		"Done", "Extra", "Others", "Slots", "Notes", "Stamp", "Amount", "Card"}
 	for range 1500 {
 		kept, field := pathsOf(m.Schema(), m.Schema()), pick(r, fields...)
 		for _, other := range fields {

@@ -124,7 +124,7 @@ func TestInterruptedRestoreEndsAtOnceAndChangesNothing(t *testing.T) {
 			m := newMachine[wordList](indexedProgram)
 			m.start(t, interruptingStore{store, func() {
 				loaded++
-			if loaded == last {
+				if loaded == last {
 					stop(errStopped)
 				}
 			}}, m.Schema())

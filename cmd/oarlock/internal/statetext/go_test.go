@@ -25,6 +25,7 @@ import (
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/statemachine"
 	_ "github.com/oarlock/oarlock/statemachine/pebblestate" // sets diskrows.Open
+	"github.com/oarlock/oarlock/test/messages/pb"
 )
 
 type (
@@ -57,6 +58,9 @@ type (
 		Cells   map[struct{ Y, X int8 }]part
 		Urgency struct{ Level slog.Level } // its zero has an encoding
 		Labels  labels
+		Paid    **bool
+		Gift    *part
+		Notes   []*[]string
 	}
 	part struct {
 		Size  int32
@@ -215,6 +219,14 @@ func (g generator) fill(v reflect.Value, path string) (text string, isBlank bool
 	if v.Kind() == reflect.Slice || v.Kind() == reflect.Array {
 		return g.fillList(v, path)
 	}
+	if v.Kind() == reflect.Pointer {
+		if g.choose(3) == 0 {
+			return "nil", true
+		}
+		v.Set(reflect.New(v.Type().Elem()))
+		text, _ = g.fill(v.Elem(), path)
+		return "&" + text, false
+	}
 	entries := map[string]string{}
 	if v.Kind() == reflect.Struct {
 		for f := range v.Type().Fields() {
@@ -322,6 +334,25 @@ func TestGoRowsHaveTheExpectedLinesWhateverTheirNumbersAndTheirStore(t *testing.
 	}
 }
 
+func TestMessagesShowTheirFieldsInTheOrderOfTheirNumbers(t *testing.T) {
+	type state struct{ Cards oarlock.Table[int, *pb.Card] }
+	machine := oarlock.ModelOf(new(state)).NewWith(func(s *state) {
+		s.Cards.Put(1, nil)
+		s.Cards.Put(2, &pb.Card{Secret: &pb.Card_Key{}})
+		s.Cards.Put(3, &pb.Card{
+			Name: "ada", Age: new(int32(0)), Lines: []*pb.Line{{}, {Done: new(true)}}, ByName: map[string]*pb.Line{"b": {}, "a": {Text: "x"}},
+			Secret: &pb.Card_Hint{Hint: &pb.Line{Text: "y"}}, Ratio: 2, Flags: map[int32]bool{-1: false},
+		})
+	})
+	text, err := textOf(snapshotOf(t, machine))
+	require.NoError(t, err)
+	require.Equal(t, `state = {}
+state["Cards"][1] = nil
+state["Cards"][2] = &{5: &b""}
+state["Cards"][3] = &{1: "ada", 2: &0, 3: [{}, {2: &true}], 4: {"a": {1: "x"}, "b": {}}, 6: &{1: "y"}, 7: 2.0, 10: {-1: false}}
+`, text)
+}
+
 // The two rows of a round differ in one choice of the generator.
 func TestGoTextsDifferExactlyIfStateHashesDiffer(t *testing.T) {
 	seed := testcluster.Seed(t)
@@ -331,7 +362,7 @@ func TestGoTextsDifferExactlyIfStateHashesDiffer(t *testing.T) {
 		var hashes [2]uint64
 		for side := range 2 {
 			random := newRandom(seed, round)
-			untilChange := random.IntN(25)
+			untilChange := random.IntN(30)
 			g := generator{choose: func(count int) int {
 				choice := random.IntN(count) * random.IntN(2)
 				untilChange--

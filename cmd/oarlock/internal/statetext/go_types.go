@@ -1,7 +1,9 @@
 package statetext
 
 import (
+	"cmp"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"regexp"
 	"strconv"
@@ -18,6 +20,8 @@ const (
 	goArray
 	goMap
 	goStruct
+	goMessage // a struct whose fields are named by numbers
+	goPointer
 )
 
 // A goType describes the values at one path in a table's rows (design/tables.md#rows).
@@ -111,13 +115,20 @@ func (s goSchema) build(path, description string, depth int) (t *goType, err err
 	if depth > depthMax {
 		return nil, errTooDeep
 	}
+	description, _, _ = strings.Cut(description, " oneof=")
+	if target, isPointer := strings.CutPrefix(description, "*"); isPointer {
+		elem, err := s.build(path, target, depth+1)
+		return &goType{kind: goPointer, elem: elem}, err
+	}
 	_, mapValue, isMap := cutBrackets(description, "map")
 	length, element, isList := cutBrackets(description, "")
 	switch {
 	case description == "time":
 		return &goType{kind: goTime}, nil
 	case description == "struct":
-		return s.buildStruct(path, depth)
+		return s.buildStruct(goStruct, path, depth)
+	case description == "message", description == "group":
+		return s.buildStruct(goMessage, path, depth)
 	case isMap:
 		t, element = &goType{kind: goMap}, mapValue
 	case description == "[]byte":
@@ -133,14 +144,18 @@ func (s goSchema) build(path, description string, depth int) (t *goType, err err
 	return t, err
 }
 
-func (s goSchema) buildStruct(path string, depth int) (*goType, error) {
-	t := &goType{kind: goStruct, fields: map[uint64]goField{}}
+func (s goSchema) buildStruct(kind goKind, path string, depth int) (*goType, error) {
+	t := &goType{kind: kind, fields: map[uint64]goField{}}
 	for _, c := range s[path] {
 		field, err := s.build(path+"."+c.name, c.description, depth+1)
 		if err != nil {
 			return nil, err
 		}
-		t.fields[c.number] = goField{fieldLabel(c.name), field}
+		label := fieldLabel(c.name)
+		if kind == goMessage {
+			label = c.name + ": "
+		}
+		t.fields[c.number] = goField{label, field}
 	}
 	return t, nil
 }
@@ -159,12 +174,18 @@ func (t *goType) add(w *rowWriter) (isBlank bool, err error) {
 	}
 	start := len(w.line)
 	switch t.kind {
-	case goStruct:
+	case goStruct, goMessage:
 		if err := first.require(mapToken); err != nil {
 			return false, err
 		}
-		err = w.sorted(first.length, func(int) error { return t.addField(w) })
+		order := strings.Compare
+		if t.kind == goMessage {
+			order = compareNumberedFields
+		}
+		err = w.sortedBy(order, first.length, func(int) error { return t.addField(w) })
 		return string(w.line[start:]) == "{}", err
+	case goPointer:
+		return first.isNil(), t.addPointer(w, first)
 	case goMap, goSlice, goArray:
 		return t.addElements(w, first)
 	case goBytes:
@@ -175,6 +196,25 @@ func (t *goType) add(w *rowWriter) (isBlank bool, err error) {
 	}
 	err = w.untypedFrom(first)
 	return t.kind == goTime && string(w.line[start:]) == zeroTimeText, err
+}
+
+// compareNumberedFields orders the texts of a message's fields by their numbers.
+func compareNumberedFields(a, b string) int {
+	return cmp.Or(cmp.Compare(strings.IndexByte(a, ':'), strings.IndexByte(b, ':')), strings.Compare(a, b))
+}
+
+// addPointer adds nil, or & and the value, so that a pointer to nil differs from nil.
+func (t *goType) addPointer(w *rowWriter, header token) error {
+	if header.isNil() {
+		w.add("nil")
+		return nil
+	}
+	if header.kind != arrayToken || header.length != 1 {
+		return errors.New("a pointer is neither nil nor an array of one value")
+	}
+	w.add("&")
+	_, err := t.elem.add(w)
+	return err
 }
 
 // addField adds the next field of a struct, unless it is dropped or blank. A row omits most blank fields, but still has a

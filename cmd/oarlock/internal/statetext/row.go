@@ -79,6 +79,10 @@ func (w *rowWriter) list(opening, closing string, length int, element func(i int
 
 // sorted adds the entries of a map or a struct in the order of their texts. An entry may add nothing.
 func (w *rowWriter) sorted(length int, entry func(i int) error) error {
+	return w.sortedBy(strings.Compare, length, entry)
+}
+
+func (w *rowWriter) sortedBy(order func(a, b string) int, length int, entry func(i int) error) error {
 	var entries []string
 	start := len(w.line)
 	err := w.nested(length, func(i int) error {
@@ -89,7 +93,7 @@ func (w *rowWriter) sorted(length int, entry func(i int) error) error {
 		}
 		return err
 	})
-	slices.Sort(entries)
+	slices.SortFunc(entries, order)
 	w.add("{" + strings.Join(entries, ", ") + "}")
 	return err
 }
