@@ -46,7 +46,7 @@ func TestFilesAndFunctionsStayBelowTheLineLimits(t *testing.T) {
 // undocumented returns the exported names of a file that have no comment. A group's comment or a trailing comment
 // counts.
 func undocumentedNames(s *source) []string {
-	if s.test || s.file.Name.Name == "main" {
+	if s.test || s.file.Name.Name == "main" || generated.Match(s.content) {
 		return nil
 	}
 	var found []string
