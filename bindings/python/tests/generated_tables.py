@@ -8,6 +8,7 @@ from __future__ import annotations
 import collections
 import dataclasses
 import datetime
+import decimal
 import enum
 import functools
 import itertools
@@ -23,7 +24,7 @@ import pytest
 from generated_classes import PLAIN, SCALARS, Access, Colour, Member, Record
 
 import oarlock
-from oarlock._tables import _records, _sections, _used_rows
+from oarlock._tables import _index, _indexes, _records, _sections, _used_rows
 
 GENERATIONS = 4
 FIRST_SEEDS = 3  # Commands with a lower seed change only tables, so they can run before the first schema.
@@ -41,7 +42,10 @@ KEYS: dict[type, list[Any]] = {
     datetime.date: [datetime.date.fromordinal(base + step) for base in (1, 244, 0xF5F5, 0x1FFFF, 3_652_057) for step in range(3)],
     datetime.datetime: [datetime.datetime(year, 1, 1, 0, 0, 0, part, UTC) for year in (1, 1969, 1970, 2030, 9999) for part in (0, 1, 246)],
 }
-INDEXED = [*PLAIN, Colour, Access, datetime.date, datetime.datetime, uuid.UUID]
+DECLARED_ONLY = [decimal.Decimal, datetime.timedelta]  # A command can loop by these only if they are in a declared index.
+INDEXED = [*PLAIN, Colour, Access, datetime.date, datetime.datetime, uuid.UUID, *DECLARED_ONLY]
+# The random loops differ from Python's comparison all the time. test_table_ranges checks those warnings.
+IGNORE_RANGE_WARNINGS = pytest.mark.filterwarnings("ignore:.*the index by :RuntimeWarning")
 CONTAINERS: dict[str, Any] = {"list": list, "tuple": tuple, "deque": collections.deque, "dict": dict, "OrderedDict": collections.OrderedDict}
 
 Tables = list[tuple[Member, list[type]]]  # Each table has the shape of its rows, and the classes in its keys.
@@ -51,6 +55,8 @@ def choose_sizes(monkeypatch: pytest.MonkeyPatch, rng: random.Random) -> None:
     """Gives each threshold of the tables a random value, which a few rows usually exceed. None may change a result."""
     for module, name, least, bits in (_records, "PAGE_BYTES", 16, 11), (_sections, "FRAME_BYTES", 30, 14), (_used_rows, "LOOPS_PER_SWEEP", 1, 4):
         monkeypatch.setattr(module, name, least + rng.randrange(1 << rng.randint(0, bits)))
+    monkeypatch.setattr(_indexes, "PAGES_PER_STEP", rng.choice([1, 2, 512]))
+    monkeypatch.setattr(_index, "SAMPLE_DISTANCE", rng.choice([1, 2, 3, 256]))
 
 
 def random_tables(rng: random.Random) -> Tables:
@@ -104,11 +110,16 @@ def parts_of(shape: Any, value: Any) -> list[tuple[Any, Any]]:
     return [(shape[-1], item) for item in (items.values() if isinstance(items, dict) else items)]
 
 
-def indexes_of(shape: Any, generation: int) -> list[tuple[Member, ...]]:
-    """Returns the indexes by which the programs loop, whether or not they declare them."""
+def fields_of(shape: Any, generation: int, classes: list[Any]) -> list[Member]:
+    """Returns the fields of a row that have one of some classes, or None."""
     members = shape.members if isinstance(shape, Record) else []
     plain = {member.first_name: member.shape[1] if isinstance(member.shape, tuple) and member.shape[0] == "optional" else member.shape for member in members}
-    usable = [member for member in members if member.added <= generation and plain[member.first_name] in INDEXED][-2:]
+    return [member for member in members if member.added <= generation and plain[member.first_name] in classes]
+
+
+def indexes_of(shape: Any, generation: int) -> list[tuple[Member, ...]]:
+    """Returns the indexes by which the programs loop, whether or not they declare them."""
+    usable = fields_of(shape, generation, INDEXED)[-2:]
     return [(member,) for member in usable] + [tuple(usable)] * (len(usable) == 2)
 
 
@@ -303,6 +314,7 @@ class Program(Oracle):
             key = classes[0] if len(classes) == 1 else CONTAINERS["tuple"][tuple(classes)]
             indexes = [tuple(map(self._name, members)) for members in indexes_of(table.shape, generation)]
             declared = [names for names in indexes if random.Random(f"{names} {generation}").random() < 0.6]
+            declared += [(self._name(member),) for member in fields_of(table.shape, generation, DECLARED_ONLY)]
             factory = functools.partial(oarlock.Table, indexes=declared)
             fields.append((self._name(table), generic[key, self._hint(table.shape)], dataclasses.field(default_factory=factory)))
 

@@ -23,7 +23,7 @@ import pydantic
 import pytest
 from conftest import SEED, TIMEOUT, Counter, new_config
 from generated_classes import Record
-from generated_tables import GENERATIONS, Oracle, Program, random_tables
+from generated_tables import GENERATIONS, IGNORE_RANGE_WARNINGS, Oracle, Program, random_tables
 from one_replica import announce, snapshot_of, start
 from test_documents import COMMAND
 from test_table_releases import call_of
@@ -178,6 +178,7 @@ def without_set_fields(line: str) -> str:
     return re.sub(r'"PydanticFieldsSet__": \[[^]]*]', "SET", line)
 
 
+@IGNORE_RANGE_WARNINGS
 @pytest.mark.parametrize("number", range(20 if SEED else 4))
 def test_generated_programs_get_the_expected_lines_whatever_the_order_of_their_columns(
     number: int, text_of: TextOf, monkeypatch: pytest.MonkeyPatch

@@ -21,7 +21,7 @@ from typing import Any, Optional, TypedDict, Union
 import pydantic
 import pytest
 from conftest import SEED
-from generated_tables import Oracle, Program, random_tables
+from generated_tables import IGNORE_RANGE_WARNINGS, Oracle, Program, random_tables
 from one_replica import snapshot_of, start
 
 import oarlock
@@ -82,6 +82,7 @@ def row_class(*fields: Any) -> Any:
 
 
 @pytest.mark.seeded
+@IGNORE_RANGE_WARNINGS
 def test_a_table_in_a_plain_object_equals_a_dict() -> None:
     rng = random.Random(SEED)
     tables = random_tables(rng)

@@ -3,20 +3,26 @@
 from __future__ import annotations
 
 import datetime
+import decimal
 import enum
 import functools
 import io
+import itertools
 import pickle
+import random
 import weakref
 from typing import Any, Optional
 
 import pytest
+from conftest import SEED
 from one_replica import snapshot_of
 from test_table import Running, User, row_class
 
 from oarlock import Table
-from oarlock._tables import _used_rows
-from oarlock._tables._indexes import Index, Indexes
+from oarlock._tables import _index, _indexes, _records, _used_rows
+from oarlock._tables._index import Index
+from oarlock._tables._index_order import value_writer
+from oarlock._tables._indexes import Indexes
 
 
 def indexed(row: Any, *indexes: Any, after: Optional[Running] = None, **options: Any) -> Running:
@@ -93,6 +99,70 @@ def test_a_failed_restore_keeps_the_index() -> None:
     running = indexed(User, "visits").put(1, User(2)).put(2, User(1))
     pytest.raises(ValueError, running.replica.restore, io.BytesIO(snapshot_of(running.replica)[:-3]))
     assert keys_by(running.rows, "visits") == [2, 1]
+
+
+class StoppingReader(io.BytesIO):
+    """Like a server's reader, it fails after a stop. That comes after some reads at the snapshot's end."""
+
+    def __init__(self, data: bytes, reads: int) -> None:
+        super().__init__(data)
+        self.reads = reads
+
+    def read(self, size: Optional[int] = -1) -> bytes:
+        data = super().read(size)
+        self.reads -= bool(size) and not data
+        if self.reads < 0:
+            raise InterruptedError
+        return data
+
+
+def test_a_stop_at_any_step_of_a_build_leaves_the_previous_rows_and_indexes(monkeypatch: pytest.MonkeyPatch) -> None:
+    for module, name, value in (_records, "PAGE_BYTES", 40), (_indexes, "PAGES_PER_STEP", 1), (_index, "SAMPLE_DISTANCE", 2):
+        monkeypatch.setattr(module, name, value)
+    row = row_class(("m", int))
+    source, running = indexed(row), indexed(row, "n", "m").put(1, row(2, 0)).put(2, row(1, 1))
+    source.write(lambda state: state.rows.update((key, row(-key, key)) for key in range(30)))
+    before, built, build = snapshot_of(running.replica), [], Indexes._build
+    monkeypatch.setattr(Indexes, "_build", lambda self, indexes, records, stop: built.append(records.count) or build(self, indexes, records, stop))
+    for reads in itertools.count(1):
+        try:
+            running.replica.restore(StoppingReader(snapshot_of(source.replica), reads))
+            break
+        except InterruptedError:
+            assert (snapshot_of(running.replica), keys_by(running.rows, "n"), keys_by(running.rows, "m")) == (before, [2, 1], [1, 2])
+    assert reads > 20 and set(built) == {30}  # Building the previous indexes again would delay the stop too.
+    assert keys_by(running.rows, "n", reverse=True) == keys_by(running.rows, "m") == list(range(30))
+
+
+@pytest.mark.seeded
+def test_the_bytes_of_decimals_sort_as_the_numbers_do_in_any_context() -> None:
+    rng, write = random.Random(SEED), value_writer(decimal.Decimal, "price", (), set())
+    digits = (tuple(rng.choices([0, 0, 1, 9], k=rng.choice([1, 2, 3, 40]))) for _ in range(150))
+    numbers: list[Any] = [decimal.Decimal((rng.randrange(2), each, rng.choice([-300, -2, -1, 0, 1, 243, 10**8]))) for each in digits]
+    numbers += [decimal.Decimal("Infinity"), decimal.Decimal("-Infinity"), 0, 10, -(10**50), 0.1, -0.0, 1e300]  # A bound may be any number.
+    with decimal.localcontext(decimal.Context(prec=1, Emax=1, traps=list(decimal.getcontext().traps))):
+        written = [(number, write(number)) for number in numbers]
+    for (first, first_bytes), (second, second_bytes) in itertools.product(written, repeat=2):
+        assert (first < second, first == second) == (first_bytes < second_bytes, first_bytes.startswith(second_bytes))
+
+
+@pytest.mark.parametrize("cls", [decimal.Decimal, datetime.timedelta])
+def test_a_command_fails_as_in_0_9_0_unless_its_decimal_or_timedelta_is_in_a_declared_index(cls: Any) -> None:
+    def loop(state: Any) -> list[int]:
+        return keys_by(state.rows, "size")
+
+    row = row_class(("size", cls))
+    running = indexed(row).put(1, row(0, cls(10))).put(2, row(0, cls(9)))
+    with pytest.warns(RuntimeWarning, match="add 'size' to the indexes"), pytest.raises(TypeError) as refusal:
+        running.write(loop)
+    assert str(refusal.value) == "State.rows.size cannot be in an index: use a field of type int, float, bool, str, bytes, UUID, date, datetime or an enum"
+    assert "commands fail" in "".join(running.replica._inspection()["advice"])
+    assert running.read(loop) == indexed(row, "size", after=running).write(loop) == indexed(row, ("n", "size"), after=running).write(loop) == [2, 1]
+
+
+def test_popitem_takes_the_first_key() -> None:
+    assert Table({2: "b", 1: "a", 3: "c"}).popitem() == (1, "a")
+    assert Running(Table[int, str]).put(2, "b").put(1, "a").put(3, "c").write(lambda state: list(state.rows.popitem())) == [1, "a"]
 
 
 @pytest.mark.parametrize("row, index", [(User, "name"), (User, "friend"), (User, len), (User, ()), (int, "real"), (Optional[User], "visits")])

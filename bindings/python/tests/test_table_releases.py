@@ -17,7 +17,7 @@ from typing import Any, Optional
 
 import pytest
 from conftest import SEED
-from generated_tables import FIRST_SEEDS, GENERATIONS, Oracle, Program, choose_sizes, random_tables
+from generated_tables import FIRST_SEEDS, GENERATIONS, IGNORE_RANGE_WARNINGS, Oracle, Program, choose_sizes, random_tables
 from one_replica import announce, snapshot_of
 from test_replicated_edits import SERVERS, SHOW, RealGroup
 
@@ -31,6 +31,8 @@ from oarlock._tables._rows import Rows
 from oarlock._tables._table_set import TableSet
 from oarlock._tables._undo import FieldUndo
 from oarlock._tables._used_rows import UsedRows
+
+pytestmark = IGNORE_RANGE_WARNINGS
 
 
 class BareGroup:

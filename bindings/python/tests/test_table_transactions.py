@@ -24,13 +24,15 @@ from typing import Any, Optional
 import pydantic
 import pytest
 from conftest import SEED, TIMEOUT
-from generated_tables import choose_sizes, order_of
+from generated_tables import IGNORE_RANGE_WARNINGS, choose_sizes, order_of
 from one_replica import OneReplica, snapshot_of
 
 import oarlock
 from oarlock import Table
 from oarlock._classes._changed_results import ChangedResults
 from oarlock.testing import simulate_calls
+
+pytestmark = IGNORE_RANGE_WARNINGS
 
 Colour = enum.Enum("Colour", "RED GREEN BLUE")
 Level = enum.IntEnum("Level", {"LOW": 1, "HIGH": 300, "NONE": -1})

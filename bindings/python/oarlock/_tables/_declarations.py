@@ -10,7 +10,8 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple, Optional
 
 from .._msgpack import DEPTH_MAX
-from .._table import KEY_NAMES, Names, Table
+from .._ranges import KEY_NAMES, Names
+from .._table import Table
 from .._values._after_restore import marked_names
 from .._values._forms import Form
 from .._values._generator import key_type, own_fields
@@ -18,7 +19,7 @@ from .._values._objects import attributes_of
 from .._values._records import EXTRA
 from .._values._schema import ProgramMismatch, Schema, items_of
 from .._values._types import LOOSE, SCALARS, Field, Type
-from ._index_order import INDEXED_NAMES, can_be_indexed
+from ._index_order import EARLIER_NAMES, INDEXED_NAMES, LATER_CLASSES, can_be_indexed
 from ._keys import PARTS
 from ._row_codec import Read, Readers, Shape, Write, Writers
 
@@ -52,15 +53,21 @@ class Declaration:
         self._items = frozenset(item for item in (f"{self.path} {self.kind}", *items_of(self.row)) if " attribute=" not in item)
         self.indexes: tuple[Names, ...] = ()  # Only a new state has them, so ``require_new_tables`` sets them.
 
-    def indexed_fields(self, names: Names) -> list[Field]:
+    def indexed_fields(self, names: Names, in_command: bool = False) -> list[Field]:
         """Raises TypeError unless the rows have these fields, with types that an index can order."""
         fields = {field.name: field for field in self.row.fields if not self.row.optional}
         for name in names:
             if name not in fields:
                 raise TypeError(f"{self.where} cannot have an index by {name!r:.100}: its rows must be of one class with a field of that name")
-            if not can_be_indexed(fields[name].type.cls):
-                raise TypeError(f"{fields[name].type.where} cannot be in an index: use a field of type {INDEXED_NAMES}")
+            if not can_be_indexed(fields[name].type.cls) or (in_command and self.needs_declared_index(name)):
+                raise TypeError(f"{fields[name].type.where} cannot be in an index: use a field of type {EARLIER_NAMES if in_command else INDEXED_NAMES}")
         return [fields[name] for name in names]
+
+    def needs_declared_index(self, name: str) -> bool:
+        """In oarlock 0.9.0, a loop by a Decimal or a timedelta ended a command, and a replay must end it too. No program of
+        that release declares an index with such a field."""
+        is_later = any(field.name == name and field.type.cls in LATER_CLASSES for field in self.row.fields)
+        return is_later and not any(name in names for names in self.indexes)
 
     def refusals(self) -> Iterator[str]:
         """Explains each type that a table cannot hold."""

@@ -1,79 +1,54 @@
 """The indexes of one table, which each replica derives from its rows (design/python-transactions.md#indexes).
 
-An entry is the indexed values, the row's key, and the length of that key. As in Rows, ``stored`` is an escaped key.
+As in Rows, ``stored`` is an escaped key.
 """
 
 from __future__ import annotations
 
+import contextlib
 import copy
-import operator
-from collections.abc import Callable, Iterable, Iterator
+import functools
+import itertools
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Optional
 
 from .._failures import LOCAL_FAILURES
-from .._table import Names
-from .._values._types import Type
+from .._range_warnings import MISFIT_ERRORS, Cause, RangeWarnings, ordered_enums
+from .._ranges import Names, Place, Span, listed
 from ._declarations import Declaration
-from ._index_order import value_writer
+from ._index import Index, stored_in
+from ._index_checks import LeftPlaces, Move, check_zones, entries_of_each_member, is_within, needs_zone_check
 from ._keys import key_codec
-from ._records import MARK, Bounds, Records, escaped
+from ._records import MARK, Bounds, Records, unescaped
 from ._row_codec import Shape
-from ._used_rows import Kept, KeptRow, UsedRows
+from ._used_rows import HELD_ROWS_MAX, Kept, KeptRow, UsedRows
+
+PAGES_PER_STEP = 512  # A build looks for a stop after so many pages. That can cost a turn of the GIL.
+
+CheckStop = Callable[[], object]  # It raises an exception if the replica is stopping.
+Warn = Callable[[str, str], None]  # It gets a text and its topic, and shows one text for each topic.
 
 
-def _stored_in(entry: bytes) -> bytes:
-    return entry[-2 - (entry[-2] << 7 | entry[-1]) : -2]
+def never_stop() -> None:
+    """The CheckStop of work that nothing interrupts."""
 
 
-def _has_aliases(t: Type) -> bool:
-    return len({id(t.cls[name]) for name in t.members}) < len(t.members)
+class _Warnings(RangeWarnings):
+    def __init__(self, where: str, warn: Warn, advice: set[str]) -> None:
+        super().__init__()
+        self._where, self._warn, self._advice = where, warn, advice
 
+    def show(self, text: str, topic: str, cause: Cause) -> None:
+        if cause is Cause.ZONES:  # The data causes it, so a unit test may never see it.
+            self._advice.add(f"{self._where}: {text}")
+        self._warn(f"{self._where}: {text}", f"{self._where} {topic}")
 
-class Index:
-    """The entries for some fields. Raises TypeError unless the rows have those, with types that an index can order."""
-
-    def __init__(self, declared: Declaration, names: Names, shape: Shape) -> None:
-        types = [field.type for field in declared.indexed_fields(names)]
-        active = [frozenset(name for name in t.members if shape.has(t, f"member={name}")) for t in types]
-        writers = [value_writer(t.cls, t.where, members) for t, members in zip(types, active)]
-        self._writers = [*writers, key_codec(declared.key, for_bounds=True).write]
-        self._write_values = self.write_bound if len(names) > 1 else writers[0]
-        self.values_of = operator.attrgetter(*names)
-        self.entries = Records(bytes, has_sum=False)  # An entry is its own key.
-        # While these stay, so do the entries of all records: the values in older rows, and the names of members with aliases.
-        own = {path: default.data for path, default in declared.defaults.items()}
-        self.basis = [(shape.columns.get(t.path, own.get(t.path)), _has_aliases(t) and members) for t, members in zip(types, active)]
-        self._has_enum = any(t.members for t in types)
-
-    def write_bound(self, parts: tuple[Any, ...]) -> bytes:
-        if len(parts) > len(self._writers):
-            raise TypeError(f"a bound has {len(parts)} parts, but the index has only {len(self._writers)}, of which the key is the last")
-        return b"".join([write(part) for write, part in zip(self._writers, parts)])
-
-    def entry(self, stored: bytes, values: Any) -> bytes:
-        """Takes the result of ``values_of``. The length has 7 bits in each byte, so that it needs no escape."""
-        return escaped(self._write_values(values)) + stored + bytes(divmod(len(stored), 128))
-
-    def follow(self, stored: bytes, old: Any, new: Any) -> None:
-        """Moves the entry of a key from one decoded row to another. None stands for no row."""
-        if old is None or new is None:
-            entry = self.entry(stored, self.values_of(new if old is None else old))
-            self.move(*((b"", entry) if old is None else (entry, b"")))
-            return
-        before, after = self.values_of(old), self.values_of(new)
-        if self._has_enum or before != after:  # Comparing members of an enum could run code of the application.
-            self.move(self.entry(stored, before), self.entry(stored, after))
-
-    def load(self, entries: list[bytes]) -> None:
-        entries.sort()
-        self.entries.load([MARK.join([b"", *entries])], len(entries), 0)
-
-    def move(self, old: bytes, new: bytes) -> None:
-        """Replaces an entry. Empty bytes stand for none."""
-        if old and old != new:
-            self.entries.replace(old, old, b"")
-        if new and old != new:
-            self.entries.replace(new, b"", new)
+    def report_held_rows(self) -> None:
+        self._warn(
+            f"{self._where}: a command keeps looping by an index while it holds over {HELD_ROWS_MAX} rows of that Table. Each loop checks "
+            "all of them for changes, which takes quadratic time: make all lookups before you store or read the rows, or keep only their keys",
+            f"{self._where} holds rows",
+        )
 
 
 class _OpenIndex:
@@ -84,14 +59,15 @@ class _OpenIndex:
         self.pending = dict.fromkeys(pending)  # These keys may need another entry.
         self.placed: dict[bytes, bytes] = {}  # The present entry of each key that has been pending.
         self.moved: dict[bytes, int] = {}  # The number of the last loop that has given a key another entry.
+        self.moves: list[Move] = []  # The loops that are still running learn from these which rows they miss.
 
 
 class Indexes:
     """Between commands, the entries are those of the records. Rows tells this class of each write, and ends each command."""
 
-    def __init__(self, declared: Declaration, key_of: Callable[[bytes], bytes], decode: Callable[[bytes, bytes], Any]) -> None:
+    def __init__(self, declared: Declaration, key_of: Callable[[bytes], bytes], decode: Callable[[bytes, bytes], Any], warn: Warn) -> None:
         """``key_of`` returns the stored key of a record, and ``decode`` a new object for a record and its stored key."""
-        self._declared, self._key_of, self._decode = declared, key_of, decode
+        self._declared, self._key_of, self._decode, self._warn = declared, key_of, decode, warn
         self._shape, self._records = Shape(), Records(key_of)
         self._indexes: dict[Names, Index] = {}  # The declared ones.
         self._open: dict[Names, _OpenIndex] = {}
@@ -99,29 +75,54 @@ class Indexes:
         self.used: Optional[UsedRows] = None  # It exists while an index is open.
         self.is_in_use = bool(declared.indexes)
         self.advice: set[str] = set()  # The texts for the server's status.
+        self._warnings = _Warnings(declared.where, warn, self.advice)
+        self._with_times: list[Index] = []  # The declared indexes that have a datetime.
 
-    def use(self, shape: Shape, records: Records) -> None:
-        """Follows a restore or an activation. The latter normally changes no value, and then reads no row."""
-        outdated = []
-        for names in self._declared.indexes:
-            new, old = Index(self._declared, names, shape), self._indexes.get(names)
+    def use(self, shape: Shape, records: Records, check_stop: CheckStop) -> None:
+        """Follows a restore or an activation. The latter normally changes no value, and then reads no row. After an exception,
+        nothing has changed."""
+        indexes, outdated = {names: Index(self._declared, names, shape) for names in self._declared.indexes}, []
+        for names, new in indexes.items():
+            old = self._indexes.get(names)
             if old is not None and records is self._records and old.basis == new.basis:
-                new.entries = old.entries
+                new.take_entries(old)
             else:
                 outdated.append(new)
-            self._indexes[names] = new
-        self._shape, self._records = shape, records
         if outdated:
-            self._build(outdated)
+            self._build(outdated, records, check_stop)
+        self._adopt(shape, records, indexes)
 
-    def _build(self, indexes: list[Index]) -> None:
-        found: list[list[bytes]] = [[] for _ in indexes]
-        for page in self._records.view():
-            rows = [(stored := self._key_of(record), self._decode(record, stored)) for record in page.split(MARK)[1:]]
-            for index, entries in zip(indexes, found):
-                entries += [index.entry(stored, index.values_of(row)) for stored, row in rows]
-        for index, entries in zip(indexes, found):
-            index.load(entries)
+    def _adopt(self, shape: Shape, records: Records, indexes: dict[Names, Index]) -> None:
+        self._shape, self._records, self._indexes = shape, records, indexes
+        self._with_times = [index for index in indexes.values() if index.time_positions]
+
+    def saved(self) -> Callable[[], None]:
+        """Returns a function that undoes a ``use`` with other records, and reads no row."""
+        return functools.partial(self._adopt, self._shape, self._records, self._indexes)
+
+    def _steps(self, records: Records, check_stop: CheckStop) -> Iterator[list[bytes]]:
+        pages = records.view()
+        for first in range(0, len(pages), PAGES_PER_STEP):
+            yield pages[first : first + PAGES_PER_STEP]
+            check_stop()
+
+    def _rows_in(self, page: bytes) -> list[tuple[bytes, Any]]:
+        return [(stored := self._key_of(record), self._decode(record, stored)) for record in page.split(MARK)[1:]]
+
+    def _build(self, indexes: list[Index], records: Records, check_stop: CheckStop) -> None:
+        found: list[list[list[bytes]]] = [[] for _ in indexes]  # Each step adds a sorted list for each index.
+        for pages in self._steps(records, check_stop):
+            step: list[list[bytes]] = [[] for _ in indexes]
+            for rows in map(self._rows_in, pages):
+                for index, entries in zip(indexes, step):
+                    entries += [index.entry(stored, index.values_of(row)) for stored, row in rows]
+            for runs, entries in zip(found, step):
+                runs.append(sorted(entries))
+        for index, runs in zip(indexes, found):
+            index.load(runs, check_stop)
+            if needs_zone_check(index, self._warnings):
+                pages_in_turn = itertools.chain.from_iterable(self._steps(records, check_stop))
+                self._check_rows(index, (row for page in pages_in_turn for _, row in self._rows_in(page)))
 
     def _entry_of_record(self, index: Index, record: bytes) -> bytes:
         if not record:
@@ -139,30 +140,48 @@ class Indexes:
 
     # ---- Reading ----
 
-    def find(self, names: Names) -> Index:
+    def find(self, names: Names, in_command: bool) -> Index:
         """Returns a declared or an open index, or else one without entries."""
         if (index := self._indexes.get(names)) is not None:
             return index
         if names in self._open:
             return self._open[names].index
+        if in_command:
+            self._require_usable_in_command(names)
         index = Index(self._declared, names, self._shape)
-        listed = repr(names[0] if len(names) == 1 else names)
-        self.advice.add(f"loops by {listed} read all rows of {self._declared.where}: add {listed} to the indexes of that Table")
+        self.advice.add(f"loops by {listed(names)} read all rows of {self._declared.where}: add {listed(names)} to the indexes of that Table")
         return index
 
-    def records_in(self, names: Names, index: Index, bounds: Bounds, reverse: bool) -> Iterator[bytes]:
+    def _require_usable_in_command(self, names: Names) -> None:
+        if any(map(self._declared.needs_declared_index, names)):  # The error cannot name the way out, because old logs have its text.
+            text = (
+                f"commands fail if they loop over {self._declared.where} by a Decimal or a timedelta that is in no declared index: "
+                f"add {listed(names)} to the indexes of that Table"
+            )
+            self.advice.add(text)
+            self._warn(text, "")
+        self._declared.indexed_fields(names, in_command=True)
+
+    def records_in(self, span: Span, index: Index, bounds: Bounds) -> Iterator[bytes]:
         """Returns the records for a loop outside a command."""
-        if self._indexes.get(names) is index:
-            entries = index.entries.scan(*bounds, reverse)
+        if self._indexes.get(span.by) is index:
+            entries = index.entries.scan(*bounds, span.reverse)
+            if index.time_positions or index.reordered_enums:
+                self._check_bounds(span, index, {})
         else:
             start, stop = bounds
             scanned = (self._entry_of_record(index, record) for record in self._records.scan(b"", None))
-            entries = iter(sorted((entry for entry in scanned if start <= entry and (stop is None or entry < stop)), reverse=reverse))
-        return filter(None, map(self._records.get, map(_stored_in, entries)))
+            entries = iter(sorted((entry for entry in scanned if start <= entry and (stop is None or entry < stop)), reverse=span.reverse))
+            if needs_zone_check(index, self._warnings) or self._enums_to_check(span, index):
+                whole = copy.copy(index)  # The index may be open in a command on another thread.
+                whole.entries = Records(bytes, has_sum=False)
+                self._build([whole], self._records, never_stop)
+                self._check_bounds(span, whole, {})
+        return filter(None, map(self._records.get, map(stored_in, entries)))
 
-    def records_for_command(self, names: Names, index: Index, bounds: Bounds, reverse: bool, kept: Kept, loop: int) -> Iterator[bytes]:
-        """Returns the records for a command's loop with this number. ``kept`` has the command's objects."""
-        opened = self._open.get(names) or self._open_index(names, index, kept)
+    def records_for_command(self, span: Span, index: Index, bounds: Bounds, kept: Kept, added: Mapping[bytes, int], loop: int) -> Iterator[bytes]:
+        """Returns the records for a command's loop with this number. ``kept`` has the command's objects, and ``added`` its new keys."""
+        opened = self._open.get(span.by) or self._open_index(span.by, index, kept)
         assert self.used is not None
         changed = self.used.take_changed(kept)
         for each in self._open.values():
@@ -174,30 +193,98 @@ class Indexes:
             new = opened.placed[stored] = self._entry_of_object(index, stored, kept[stored]) if stored in kept else b""
             if new != old:
                 index.move(old, new)
+                if old and new and not self._warnings.has_reported(span.by, Cause.MOVED_ROWS):
+                    opened.moves.append((old, opened.moved.get(stored, 0)))
                 opened.moved[stored] = loop
+        if index.time_positions or index.reordered_enums:
+            if needs_zone_check(index, self._warnings):
+                self._check_rows(index, (kept[stored][0] for stored in opened.pending if stored in kept))
+            self._check_bounds(span, index, kept)
         opened.pending.clear()
-        return self._unmoved(opened, index.entries.scan(*bounds, reverse), kept, loop)
+        return self._unmoved(opened, bounds, span.reverse, kept, added, loop, len(opened.moves))
 
     def _open_index(self, names: Names, index: Index, kept: Kept) -> _OpenIndex:
         opened = self._open[names] = _OpenIndex(index, self.written)
         if names not in self._indexes:  # It lasts until the command ends, so that both kinds run the same code.
-            self._build([index])
+            self._build([index], self._records, never_stop)
             opened.placed = {stored: self._entry_of_record(index, self._records.get(stored)) for stored in self.written}
         earlier = () if self.used is None else self.used.marked
-        self.used, self.is_in_use = UsedRows((name for each in self._open for name in each), [*earlier, *kept]), True
+        self.used = UsedRows((name for each in self._open for name in each), [*earlier, *kept], self._warnings.report_held_rows)
+        self.is_in_use = True
         return opened
 
-    def _unmoved(self, opened: _OpenIndex, entries: Iterator[bytes], kept: Kept, loop: int) -> Iterator[bytes]:
+    def _unmoved(
+        self, opened: _OpenIndex, bounds: Bounds, reverse: bool, kept: Kept, added: Mapping[bytes, int], loop: int, known_moves: int
+    ) -> Iterator[bytes]:
         """Yields the records of the rows that have had their place since the loop began."""
-        for entry in entries:
-            stored = _stored_in(entry)
+        index, moves = opened.index, opened.moves
+        left: Optional[LeftPlaces] = None
+        previous: Optional[bytes] = None
+        entries = index.entries.scan(*bounds, reverse)
+        while True:
+            entry = next(entries, None)
+            if len(moves) != known_moves:
+                left = left or LeftPlaces(bounds, reverse, loop)
+                left.add(moves[known_moves:], previous)
+                known_moves = len(moves)
+            if left is not None:
+                for stored in left.take_passed(entry):
+                    self._check_skipped(index, stored, bounds, kept, added.get(stored, 0) >= loop)
+            if entry is None:
+                return
+            previous, stored = entry, stored_in(entry)
             if opened.moved.get(stored, 0) > loop:
                 continue
             if stored not in kept:  # The row is deleted or unchanged.
                 if record := self._records.get(stored):
                     yield record
-            elif self._entry_of_object(opened.index, stored, kept[stored]) == entry:
+            elif self._entry_of_object(index, stored, kept[stored]) == entry:
                 yield kept[stored][1]
+            else:
+                self._check_skipped(index, stored, bounds, kept, added.get(stored, 0) >= loop)
+
+    # ---- Warnings ----
+
+    def _check_skipped(self, index: Index, stored: bytes, bounds: Bounds, kept: Kept, is_new: bool) -> None:
+        if stored in kept and not is_new and is_within(self._entry_of_object(index, stored, kept[stored]), bounds):
+            self._warnings.report_skipped_row(index.names)
+
+    def _check_rows(self, index: Index, rows: Iterable[Any]) -> None:
+        """Warns if the time in one of these rows meets one of the other kind."""
+        for row in rows:
+            with contextlib.suppress(*MISFIT_ERRORS):
+                check_zones(index, index.place_of(row), self._warnings)
+            if self._warnings.has_reported(index.names, Cause.ZONES):
+                return
+
+    def _enums_to_check(self, span: Span, index: Index) -> list[Place]:
+        """Returns the parts of the bounds that precede an enum whose order may matter."""
+        has_bounds = span.start is not None or span.stop is not None
+        if not (has_bounds and index.reordered_enums) or self._warnings.has_reported(span.by, Cause.ENUM_ORDER):
+            return []
+        return [bound[:position] for bound, position in ordered_enums(span) if position in index.reordered_enums]
+
+    def _check_bounds(self, span: Span, index: Index, kept: Kept) -> None:
+        if needs_zone_check(index, self._warnings):
+            for bound in filter(None, (span.start, span.stop)):
+                check_zones(index, bound, self._warnings)
+        for head in self._enums_to_check(span, index):
+            places = (self._place_at(index, entry, kept) for entry in entries_of_each_member(index, head, span.prefix))
+            self._warnings.check_enums(span, filter(None, places), index.write_bound)
+
+    def _place_at(self, index: Index, entry: bytes, kept: Kept) -> Optional[Place]:
+        stored = stored_in(entry)
+        if stored in kept:
+            row = kept[stored][0]
+        elif record := self._records.get(stored):
+            row = self._decode(record, stored)
+        else:
+            return None  # Another thread has deleted it.
+        return (*index.place_of(row), key_codec(self._declared.key).read(unescaped(stored), 0)[0])
+
+    def watch(self, span: Span, index: Index, rows: Iterator[tuple[Any, Any]]) -> Iterator[tuple[Any, Any]]:
+        """Returns the rows of a loop with a start or a stop."""
+        return self._warnings.watch_missing_values(span, rows) if index.has_had_missing_values() else rows
 
     # ---- Writing ----
 
@@ -217,6 +304,9 @@ class Indexes:
         for names, each in opened.items():
             for stored, entry in each.placed.items() if names in self._indexes else ():
                 each.index.move(entry, self._entry_of_record(each.index, self._records.get(stored)))
+        for index in self._with_times:
+            if needs_zone_check(index, self._warnings):  # Only now, because one command may give all rows a zone.
+                self._check_rows(index, (self._decode(record, stored) for stored in written if (record := self._records.get(stored))))
 
     def clear(self) -> list[Records]:
         """Must precede the clearing of the records. Returns the entries, for ``put_back``."""

@@ -6,7 +6,7 @@ import itertools
 import operator
 import types
 import weakref
-from collections.abc import Iterable
+from collections.abc import Callable, Collection, Iterable
 from sys import getrefcount
 from typing import Any
 
@@ -14,6 +14,7 @@ KeptRow = tuple[Any, bytes]  # A command's object, with its present record. Hold
 Kept = dict[bytes, KeptRow]
 
 LOOPS_PER_SWEEP = 64  # Finding the free rows costs as much as several comparisons.
+HELD_ROWS_MAX = 1000  # If a sweep finds more rows that are not free, the application gets a warning.
 
 _MISSING = object()
 
@@ -36,7 +37,8 @@ def _is_free(kept: KeptRow) -> bool:
 class UsedRows:
     """It may report a row that has not changed, so no result depends on a count of references."""
 
-    def __init__(self, names: Iterable[str], keys: Iterable[bytes]) -> None:
+    def __init__(self, names: Iterable[str], keys: Iterable[bytes], on_many_held: Callable[[], None]) -> None:
+        self._on_many_held = on_many_held
         self.marked = dict.fromkeys(keys)  # The table has handed out, stored or deleted these since the last loop.
         self.names = frozenset(names)
         self._loops = 0
@@ -67,12 +69,14 @@ class UsedRows:
         changed, self.marked = self.marked, {}
         for name in self._values:
             changed.update(dict.fromkeys(self._differing(name)))
-        watched: Iterable[bytes] = changed
+        watched: Collection[bytes] = changed
         self._loops += 1
         if self._loops % LOOPS_PER_SWEEP == 0:
             candidates = dict.fromkeys([*self._keys, *changed])
             self._forget()
             watched = [stored for stored in candidates if stored in kept and not _is_free(kept[stored])]
+            if len(watched) > HELD_ROWS_MAX:
+                self._on_many_held()
         for stored in watched:
             if stored in kept:
                 self._watch(stored, kept[stored][0])
