@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import datetime
 import decimal
 import enum
@@ -10,6 +11,7 @@ import io
 import itertools
 import pickle
 import random
+import warnings
 import weakref
 from typing import Any, Optional
 
@@ -99,6 +101,46 @@ def test_a_failed_restore_keeps_the_index() -> None:
     running = indexed(User, "visits").put(1, User(2)).put(2, User(1))
     pytest.raises(ValueError, running.replica.restore, io.BytesIO(snapshot_of(running.replica)[:-3]))
     assert keys_by(running.rows, "visits") == [2, 1]
+
+
+def use_everything(rows: Any) -> None:
+    """Adds, moves and deletes rows between and inside loops, by declared and other indexes."""
+    for by in (None, "n", "m"):
+        for key, row in rows.range(by=by, stop=None if by else 3):
+            rows[key + 3 + len(rows)] = type(row)(row.m, row.n)
+            row.n, row.m = -row.m, key
+            list(rows.range(by=by))
+    del rows[2]
+
+
+@pytest.mark.parametrize("clears", [False, True])
+@pytest.mark.parametrize("ending", ["returns", "raises", "is refused"])
+@pytest.mark.parametrize("atomic", [False, True])
+def test_only_the_rows_of_a_command_reach_the_next_one(atomic: bool, ending: str, clears: bool) -> None:
+    """A replica that has restored a snapshot in between knows nothing else of the first command."""
+
+    def first(state: Any) -> None:
+        use_everything(state.rows)
+        if clears:
+            state.rows.clear()
+            state.rows[1] = row(5, 5)
+        if ending == "raises":
+            raise LookupError
+        state.rows[1].n = "none" if ending == "is refused" else 0
+
+    def second(state: Any) -> None:
+        state.rows.update((key, row(key % 3, key % 4)) for key in range(2, 40) if key not in state.rows)
+        loops = [list(state.rows.range(by=by)) for by in (None, "n", "m")]
+        raise LookupError(str([[(key, each.n, each.m) for key, each in loop] for loop in loops]))
+
+    row = row_class(("m", int))
+    running = indexed(row, "n", atomic=atomic).put(1, row(1, 2)).put(2, row(2, 1))
+    with contextlib.suppress(LookupError, TypeError), warnings.catch_warnings():
+        warnings.simplefilter("ignore")  # Its loops skip rows.
+        running.write(first)
+    both = running, indexed(row, "n", after=running, atomic=atomic)
+    outcomes = {(str(pytest.raises(LookupError, each.write, second).value), snapshot_of(each.replica), *keys_by(each.rows, "n")) for each in both}
+    assert len(outcomes) == 1, "a restored replica behaves differently"
 
 
 class StoppingReader(io.BytesIO):

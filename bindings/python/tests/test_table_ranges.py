@@ -275,7 +275,7 @@ def test_a_range_warns_exactly_if_it_differs_from_python(kind: str, monkeypatch:
         if not any(map(reference.has_mixed_zones, INDEXES)):
             has_warned.clear()
 
-    rounds = 500 if SEED else 25
+    rounds = 500 if SEED else 40
     for naive in [0] * rounds + [0.15] * rounds:
         compare(target.write, lambda calls: calls.write(may_fail), naive)
         compare(target.read, RandomCalls.read, naive)
