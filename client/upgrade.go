@@ -15,6 +15,8 @@ type (
 	UpgradeStatus = wire.UpgradeStatus
 	// UpgradeBlocker names a member that prevents the next step of an upgrade, and gives the reason.
 	UpgradeBlocker = wire.UpgradeBlocker
+	// UpgradeChange is a schema item that an activation has yet to add or remove.
+	UpgradeChange = wire.UpgradeChange
 )
 
 // The actions of Upgrade. docs/reference/upgrade-notes.md describes the procedures.

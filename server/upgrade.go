@@ -43,6 +43,10 @@ const (
 //	Level       uint64           // the level of oarlock's rules: 0 until the group is finalized (see UpgradeLevel2)
 //	LevelMax    uint64           // the highest level that this server implements
 //	LevelDue    uint64           // only on the leader of a finalized group: a higher level to which the group can rise, or 0
+//	Atomic      string           // "on" if the active schema makes commands atomic, "off" if not; empty without a schema
+//
+// In the result of Server.Upgrade, WaitingCount is the number of schema items that a member's program adds or removes, and
+// that wait for the activation. Waiting has the first 20 of them.
 //
 // In the default group, Catalog is true if the cluster has a catalog of shards, and CatalogStarting while it creates one.
 type UpgradeStatus = wire.UpgradeStatus
@@ -50,6 +54,9 @@ type UpgradeStatus = wire.UpgradeStatus
 // UpgradeBlocker names a member that prevents the next step of an upgrade. Its fields are Server, a raft.ServerID, and
 // Reason, a string.
 type UpgradeBlocker = wire.UpgradeBlocker
+
+// UpgradeChange is an element of UpgradeStatus.Waiting. Its fields are Item, a string, and Removes, a bool.
+type UpgradeChange = wire.UpgradeChange
 
 // Upgrade performs an action, and returns the group's status after the action and the activations that follow from it.
 // It must be called on the leader. Every action can safely be repeated. If the error matches ErrUpgrade, nothing was

@@ -92,6 +92,44 @@ func wantedRules(active wire.Rules, programs []memberProgram) (wantedVersion uin
 	return wantedVersion, wantedItems
 }
 
+// waitingChanges returns the items that a member has but that are not active, and the active items that a member lacks. The
+// switch of atomic commands comes first, so that a shortened list has it.
+func waitingChanges(active wire.Rules, programs []memberProgram) []UpgradeChange {
+	var atomic, others []UpgradeChange
+	note := func(item string, removes bool) {
+		if slices.Contains(wire.AtomicItems, item) {
+			atomic = append(atomic, UpgradeChange{Item: item, Removes: removes})
+		} else {
+			others = append(others, UpgradeChange{Item: item, Removes: removes})
+		}
+	}
+	_, added := wantedRules(active, programs)
+	slices.Sort(added)
+	for _, item := range slices.Compact(added) {
+		note(item, false)
+	}
+	for _, item := range active.Schema {
+		lacksItem := func(p memberProgram) bool {
+			return p.report != nil && len(p.report.Schema) > 0 && !hasItem(p.report.Schema, item)
+		}
+		if slices.ContainsFunc(programs, lacksItem) {
+			note(item, true)
+		}
+	}
+	return append(atomic, others...)
+}
+
+// atomicity returns UpgradeStatus.Atomic.
+func atomicity(active wire.Rules) string {
+	switch {
+	case len(active.Schema) == 0:
+		return ""
+	case slices.ContainsFunc(wire.AtomicItems, func(item string) bool { return hasItem(active.Schema, item) }):
+		return wire.AtomicOn
+	}
+	return wire.AtomicOff
+}
+
 // upgradeBlockers returns the members that prevent finalizing or, in a finalized group, the activation of a version or
 // schema item that another member supports.
 func upgradeBlockers(active wire.Rules, programs []memberProgram) (blockers []UpgradeBlocker) {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/admin"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -28,7 +29,7 @@ func newUpgrade() *cobra.Command {
 		})
 	}
 	c.AddCommand(
-		simple("status", "Show the active version, and which servers hold it back", client.UpgradeShow), newFinalize(),
+		simple("status", "Show the active version, what waits for the activation, and which servers hold it back", client.UpgradeShow), newFinalize(),
 		simple("hold", "Stop activating new versions and schemas, so that servers can still go back", client.UpgradeHold),
 		simple("release", "End a hold, and activate what every member has", client.UpgradeRelease),
 	)
@@ -132,6 +133,53 @@ type upgradeView struct {
 	Level       uint64        `json:"level"`
 	LevelMax    uint64        `json:"level_max"`
 	LevelDue    uint64        `json:"level_due"`
+	Atomic      *bool         `json:"atomic,omitempty"` // nil if the group has no schema, or its server is too old to tell
+}
+
+// activationView is the answer of a group's leader to `oarlock upgrade`, as JSON.
+type activationView struct {
+	*upgradeView
+	Waiting      []changeView `json:"waiting"`
+	WaitingCount int          `json:"waiting_count"`
+}
+
+type changeView struct {
+	Item   string `json:"item"`
+	Change string `json:"change"` // "add" or "remove"
+}
+
+func newActivationView(group raft.GroupID, s client.UpgradeStatus) activationView {
+	v := activationView{upgradeView: newUpgradeView(group, s), Waiting: []changeView{}, WaitingCount: s.WaitingCount}
+	for _, c := range s.Waiting {
+		view := changeView{Item: c.Item, Change: "add"}
+		if c.Removes {
+			view.Change = "remove"
+		}
+		v.Waiting = append(v.Waiting, view)
+	}
+	return v
+}
+
+// describeSchema returns the lines that follow those of describe, each after a line break.
+func (v activationView) describeSchema() (text string) {
+	switch {
+	case v.Atomic == nil:
+	case *v.Atomic:
+		text = "\n  commands are atomic"
+	default:
+		text = "\n  commands are not atomic"
+	}
+	for _, c := range v.Waiting {
+		item := c.Item
+		if slices.Contains(wire.AtomicItems, item) {
+			item = "atomic commands"
+		}
+		text += fmt.Sprintf("\n  the activation will %s: %s", c.Change, item)
+	}
+	if more := v.WaitingCount - len(v.Waiting); more > 0 {
+		text += fmt.Sprintf("\n  and %d more", more)
+	}
+	return text
 }
 
 type blockerView struct {
@@ -146,6 +194,9 @@ func newUpgradeView(group raft.GroupID, s client.UpgradeStatus) *upgradeView {
 	}
 	v := &upgradeView{Group: group, Finalized: s.Finalized, CanFinalize: s.CanFinalize, Held: s.Held, Version: s.Version, Blockers: []blockerView{}}
 	v.Level, v.LevelMax, v.LevelDue = s.Level, s.LevelMax, s.LevelDue
+	if s.Atomic != "" {
+		v.Atomic = new(s.Atomic == wire.AtomicOn)
+	}
 	for _, b := range s.Blockers {
 		v.Blockers = append(v.Blockers, blockerView(b))
 	}
@@ -184,7 +235,13 @@ func (v *upgradeView) describe() string {
 func (g *adminCall) upgradeGroups(action client.UpgradeAction) error {
 	a := admin.Of(g.client)
 	groups, err := a.ListGroups(g.ctx) // After an error, continue with no groups, so that --json prints an empty list.
-	views := []*upgradeView{}
+	views := []activationView{}
+	describe := func(v activationView) string {
+		if action == client.UpgradeShow {
+			return v.describe() + v.describeSchema()
+		}
+		return v.describe()
+	}
 	var shards tally
 	var levels levelSummary
 	for _, r := range a.UpgradeGroups(g.ctx, groups, action) {
@@ -193,16 +250,16 @@ func (g *adminCall) upgradeGroups(action client.UpgradeAction) error {
 		switch {
 		case r.Err != nil:
 		case r.Set != "" && !g.flags.json:
-			shards.add(r.Set + ": " + newUpgradeView(r.Group, r.Value).describe())
+			shards.add(r.Set + ": " + describe(newActivationView(r.Group, r.Value)))
 		default:
-			views = append(views, newUpgradeView(r.Group, r.Value))
+			views = append(views, newActivationView(r.Group, r.Value))
 		}
 	}
 	if g.flags.json {
 		return errors.Join(err, printJSON(views))
 	}
 	for _, v := range views {
-		fmt.Fprintln(stdout, v)
+		fmt.Fprintf(stdout, "group %d: %s\n", v.Group, describe(v))
 	}
 	shards.printShards()
 	fmt.Fprint(stderr, levels.describe(), levels.note())

@@ -37,6 +37,12 @@ func SummarizeUpgrades(action wire.UpgradeAction, results []Result[wire.UpgradeS
 		sum.Level, sum.LevelMax = min(sum.Level, r.Value.Level), min(sum.LevelMax, r.Value.LevelMax)
 		reachable = min(reachable, max(r.Value.Level, r.Value.LevelDue))
 		ready = ready && (r.Value.Finalized || r.Value.CanFinalize)
+		if sum.Atomic != wire.AtomicOff {
+			sum.Atomic = cmp.Or(r.Value.Atomic, sum.Atomic)
+		}
+		if sum.WaitingCount == 0 { // Like the versions, the items are those of one group.
+			sum.Waiting, sum.WaitingCount = r.Value.Waiting, r.Value.WaitingCount
+		}
 		for _, b := range r.Value.Blockers {
 			if !listed[b] {
 				listed[b] = true

@@ -36,7 +36,29 @@ type UpgradeStatus struct {
 	Level    uint64 `json:",omitempty" msgpack:"level,omitempty"`
 	LevelMax uint64 `json:",omitempty" msgpack:"level_max,omitempty"`
 	LevelDue uint64 `json:",omitempty" msgpack:"level_due,omitempty"`
+
+	Atomic       string          `json:",omitempty" msgpack:"atomic,omitempty"` // AtomicOn, AtomicOff or empty
+	Waiting      []UpgradeChange `json:",omitempty" msgpack:"waiting,omitempty"`
+	WaitingCount int             `json:",omitempty" msgpack:"waiting_count,omitempty"`
 }
+
+// The values of UpgradeStatus.Atomic. It is empty if the group has no schema, or the server runs 0.9.0 or earlier.
+const (
+	AtomicOn  = "on"
+	AtomicOff = "off"
+)
+
+// UpgradeWaitingMax limits UpgradeStatus.Waiting.
+const UpgradeWaitingMax = 20
+
+// UpgradeChange is a schema item that an activation has yet to add or remove.
+type UpgradeChange struct {
+	Item    string `msgpack:"item"`
+	Removes bool   `msgpack:"removes"`
+}
+
+// AtomicItems has the schema items that make commands atomic: that of a Go model, and that of a Python class.
+var AtomicItems = []string{"state.oarlock:atomic commands", "state field=oarlock:atomic"}
 
 // WithLevels fills in the levels of a status from release 0.3.0, which has level 1 but does not report it.
 func WithLevels(s UpgradeStatus) UpgradeStatus {
