@@ -65,6 +65,8 @@ type blockingCall struct {
 	result chan callResult
 	buf    []byte
 	pool   *sync.Pool
+
+	isAbandoned atomic.Bool // the caller has given up
 }
 
 type callResult struct {
@@ -107,6 +109,7 @@ func (w *blockingCall) wait(ctx context.Context, lost error) ([]byte, error) {
 		select {
 		case a = <-w.result:
 		case <-done:
+			w.isAbandoned.Store(true)
 			return nil, errors.Join(lost, context.Cause(ctx))
 		}
 	}

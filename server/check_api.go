@@ -101,8 +101,9 @@ func (s *Server) SubmitRelease(group raft.GroupID, done Completion) {
 // keeps it (see SubmitSavedState). A quarantine ends with the check that follows.
 //
 // Unless force is true, the latest check must have shown that the leader has the state of a majority of the voters, and
-// that this replica does not. If that is not so, or if this server is the leader, the error matches ErrRejected. If the
-// error matches ErrBusy or ErrSnapshot, the state is unchanged and the call may be retried.
+// that this replica does not. The leader must also not have refused writes to an inactive table that this replica has
+// completed. Otherwise, or if this server is the leader, the error matches ErrRejected. If the error matches ErrBusy or
+// ErrSnapshot, the state is unchanged and the call may be retried.
 func (s *Server) ReplaceState(ctx context.Context, group raft.GroupID, force bool) (Replacement, error) {
 	return awaitValue(ctx, s, ErrUnknown, ParseReplacement, func(w *blockingCall) { s.SubmitReplace(group, force, w) })
 }

@@ -19,11 +19,13 @@ type earlyWriteCheck struct {
 	r       *replica
 	enabled bool
 
-	checked    raft.Index // the latest check that member wait no longer waits for
-	harmless   raft.Index // the latest check that has found the early writes of all members harmless
-	isSuspect  bool       // a later check has found otherwise, perhaps only for another member
-	lacksProof bool       // all members were checked, and none could end this replica's doubt
-	listed     error      // the problem in the status, or nil
+	checked      raft.Index // the latest check that member wait no longer waits for
+	harmless     raft.Index // the latest check that has found the early writes of all members harmless
+	isSuspect    bool       // a later check has found otherwise, perhaps only for another member
+	lacksProof   bool       // all members were checked, and none could end this replica's doubt
+	hasLostTimer bool       // a check has covered a timer's early write, and no peer knew of a dismissal
+	dismissed    raft.Index // the latest dismissal in this process run
+	listed       error      // the problem in the status, or nil
 
 	awaited    raft.Index    // the entry that the requested check must cover; zero if none is requested
 	askedAt    time.Duration // when that check was first requested
@@ -45,11 +47,34 @@ func (e *earlyWriteCheck) writes() apply.EarlyWrites {
 
 // doubted returns the last of the given writes that needs a proof, or zero.
 func (e *earlyWriteCheck) doubted(writes apply.EarlyWrites) raft.Index {
+	if e.awaitsDismissal(writes) {
+		return writes.Last
+	}
 	last := max(writes.LastReplayed, e.r.replay.record.EarlyDoubt)
 	if !writes.Exist() || last <= e.r.replay.record.EarlyConfirmed {
 		return 0
 	}
 	return max(last, writes.First)
+}
+
+// awaitsDismissal reports whether a timer has made an early write, and no operator has accepted that for this build.
+func (e *earlyWriteCheck) awaitsDismissal(writes apply.EarlyWrites) bool {
+	return writes.FirstTimer > e.dismissed && !e.r.replay.record.EarlyTimersDismissed
+}
+
+// dismiss accepts the early writes up to an entry, which the replica may have yet to execute.
+func (e *earlyWriteCheck) dismiss(index raft.Index) {
+	e.dismissed = max(e.dismissed, index)
+	e.confirm(index)
+}
+
+// recordDismissedTimers extends a dismissal to all timers of this build. A dismissal from before their first early write had
+// another reason, and does not count.
+func (e *earlyWriteCheck) recordDismissedTimers(writes apply.EarlyWrites) {
+	if writes.FirstTimer != 0 && writes.FirstTimer <= e.dismissed && !e.r.replay.record.EarlyTimersDismissed {
+		e.recordFirstStart()
+		e.r.replay.changeFindings(func(f *wire.ReplayRecord) { f.EarlyTimersDismissed = true })
+	}
 }
 
 func (e *earlyWriteCheck) isInDoubt() bool { return e.doubted(e.writes()) != 0 }
@@ -98,6 +123,7 @@ func (e *earlyWriteCheck) turn(now time.Duration) {
 	if writes.Exist() || isInRollout {
 		e.recordFirstStart()
 	}
+	e.recordDismissedTimers(writes)
 	if e.withholds(writes) {
 		r.replay.withdrawBuild()
 	}
@@ -108,7 +134,7 @@ func (e *earlyWriteCheck) turn(now time.Duration) {
 		e.ask(now)
 	}
 	problem := e.problem()
-	if problem == nil && e.isSuspect && r.quarantine.findings.Quarantine != 0 { // The quarantine advises to replace this state.
+	if problem == nil && e.isSuspect && r.quarantine.findings.Quarantine != 0 {
 		problem = errEarlyWriteOfPeers
 	}
 	if !errors.Is(problem, e.listed) {
@@ -119,7 +145,7 @@ func (e *earlyWriteCheck) turn(now time.Duration) {
 
 // end forgets the findings about writes on which the state no longer depends.
 func (e *earlyWriteCheck) end() {
-	e.awaited, e.lacksProof = 0, false
+	e.awaited, e.lacksProof, e.hasLostTimer = 0, false, false
 	if e.r.replay.record.EarlyDoubt != 0 && e.hasCaughtUp() {
 		e.r.replay.changeFindings(func(f *wire.ReplayRecord) { f.EarlyDoubt, f.EarlyDiffers = 0, false })
 	}
@@ -170,9 +196,12 @@ func (e *earlyWriteCheck) ask(now time.Duration) {
 }
 
 func (e *earlyWriteCheck) addToReport(report *wire.CheckReport, o apply.Observation) {
-	if e.enabled {
-		report.EarlyWrite, report.EarlyDoubt = o.EarlyWrites.First, e.doubted(o.EarlyWrites)
+	if !e.enabled {
+		return
 	}
+	e.recordDismissedTimers(o.EarlyWrites)
+	report.EarlyWrite, report.EarlyDoubt = o.EarlyWrites.First, e.doubted(o.EarlyWrites)
+	report.EarlyTimer, report.EarlyTimersDismissed = e.awaitsDismissal(o.EarlyWrites), e.r.replay.record.EarlyTimersDismissed
 }
 
 // confirm records the proof for the early writes up to an entry.
@@ -194,7 +223,13 @@ func (e *earlyWriteCheck) conclude(check *wire.CheckRequest, own *ownCheck) {
 	}
 	lacksHash := !check.Hash || own.report.HashDeferred
 	describesReplacedState := own.report.EarlyWrite != 0 && own.report.EarlyWrite != e.writes().First
-	if lacksHash || describesReplacedState {
+	precedesDismissal := own.report.EarlyTimer && !e.awaitsDismissal(e.writes())
+	if lacksHash || describesReplacedState || precedesDismissal {
+		return
+	}
+	if own.report.EarlyTimer && compare.HasDismissedTimers(r.checks.build, check.Reports) {
+		// This replica has missed the dismissal. The leader learns from another check that the doubt has ended.
+		e.dismissed, e.checked, e.quietUntil = max(e.dismissed, check.Index), 0, 0
 		return
 	}
 	reports, isComplete := e.completeReports(check.Reports, own), len(compare.Unchecked(check, own.membership)) == 0
@@ -202,7 +237,7 @@ func (e *earlyWriteCheck) conclude(check *wire.CheckRequest, own *ownCheck) {
 	switch {
 	case verdict == compare.EarlyDiffers:
 		e.recordDifference(check.Index)
-	case own.report.EarlyDoubt == 0:
+	case own.report.EarlyDoubt == 0, own.report.EarlyTimer:
 	case verdict == compare.EarlyHarmless:
 		e.confirm(check.Index)
 	case isComplete:
@@ -224,6 +259,7 @@ func (e *earlyWriteCheck) conclude(check *wire.CheckRequest, own *ownCheck) {
 	hasWaited := e.awaited != 0 && r.now-e.askedAt >= peerWaitTimeouts*r.timeoutMax()+4*r.hashes.cost
 	isFinal := isComplete || hasWaited || verdict == compare.EarlyDiffers
 	if own.report.EarlyWrite != 0 && isFinal {
+		e.hasLostTimer = e.hasLostTimer || own.report.EarlyTimer
 		e.finishCheck(check.Index)
 	}
 }
@@ -262,7 +298,8 @@ func (e *earlyWriteCheck) shareDoubt(own *wire.CheckReport, reports []wire.Check
 	for i := range reports {
 		peer, record := &reports[i], e.r.replay.record
 		isNew := peer.EarlyDoubt > max(record.EarlyDoubt, record.EarlyConfirmed, own.EarlyDoubt)
-		if isNew && compare.SameState(own, peer) && compare.JudgeEarlyWrites(peer, reports) == compare.EarlyUnproven {
+		// A timer's doubt needs no copy: each replica with that state has executed the timer too.
+		if isNew && !peer.EarlyTimer && compare.SameState(own, peer) && compare.JudgeEarlyWrites(peer, reports) == compare.EarlyUnproven {
 			e.recordFirstStart()
 			e.r.replay.changeFindings(func(f *wire.ReplayRecord) { f.EarlyDoubt = peer.EarlyDoubt })
 		}
@@ -296,11 +333,13 @@ func (e *earlyWriteCheck) noteRequiredSnapshot(index raft.Index) {
 	}
 }
 
-const earlyWriteAdvice = "start the previous program on every server, which then executes the refused commands; until then, " +
-	"ignore any advice to replace a state; afterwards, release a program that writes the table only in a new version; to accept " +
-	"the loss instead, make all replicas equal, and run `oarlock verify --dismiss`"
+const earlyWriteAdvice = "start the previous program on every server, which then executes the refused commands and timers; " +
+	"until then, keep every server's state; afterwards, release a program that writes the table only in a new version; to accept " +
+	"the loss instead, force all replicas to be equal, and run `oarlock verify --dismiss`"
 
 var (
+	errEarlyWriteOfTimer = errors.New("this program has refused the work of a timer because it writes to a table that is not active " +
+		"yet, and no caller can repeat that work; " + earlyWriteAdvice)
 	errEarlyWriteDiffers = errors.New("this program has refused commands because they write to a table that is not active yet, " +
 		"and another server has completed them, so this server lacks acknowledged writes; " + earlyWriteAdvice)
 	errEarlyWriteUnproven = errors.New("this program has refused old commands of the log because they write to a table that is not " +
@@ -321,6 +360,8 @@ func (e *earlyWriteCheck) problem() error {
 	switch {
 	case !e.isInDoubt():
 		return nil
+	case e.hasLostTimer && e.awaitsDismissal(e.writes()):
+		return errEarlyWriteOfTimer
 	case e.hasDiffered():
 		return errEarlyWriteDiffers
 	case e.lacksProof:

@@ -99,8 +99,11 @@ func (q *quarantine) storeFindings(now time.Duration) {
 // be stored.
 func (q *quarantine) changeFindings(change func(*compare.Findings)) {
 	r, f := q.r, &q.findings
-	before, old := f.CheckRecord, q.differences
+	before, old, hadRefusedWrites := f.CheckRecord, q.differences, f.HasRefusedWrites()
 	change(f)
+	if q.refusal != nil && f.HasRefusedWrites() != hadRefusedWrites {
+		q.updateRefusal() // Its advice changes.
+	}
 	all := f.Differences(r.checks.self.Server)
 	q.differences = all
 	changed := !slices.EqualFunc(old, all, func(a, b Difference) bool { return a.Text == b.Text && a.AcrossBuilds == b.AcrossBuilds })
@@ -182,6 +185,9 @@ func (q *quarantine) updateRefusal() {
 	switch {
 	case r.replacement.call != nil:
 		q.refusal = fmt.Errorf("%w while its state is replaced with that of server %d", ErrQuarantined, r.replacement.call.from)
+	case q.findings.Quarantine != 0 && q.findings.HasRefusedWrites():
+		q.refusal = fmt.Errorf("%w: the state of server %d differed from the majority's at entry %d; use another server; %s",
+			ErrQuarantined, id, q.findings.Quarantine, compare.RefusedWritesAdvice)
 	case q.findings.Quarantine != 0:
 		q.refusal = fmt.Errorf("%w: the state of server %d differed from the majority's at entry %d; use another server, and run "+
 			"`oarlock state replace %d` if the majority is right; if it is not, follow the steps in `oarlock state --help`",

@@ -68,6 +68,7 @@ func (r *replica) feedNode(now time.Duration, in *inputs) {
 	r.snapshots.offerWritten(now)
 	r.reportPeerUpdates(now, in)
 	r.quiet.pace(now, in)
+	r.upgrades.activateBeforeTimers(now)
 	if now >= r.node.Deadline() {
 		r.node.Tick(now)
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server/internal/compare"
+	"github.com/oarlock/oarlock/statemachine"
 )
 
 // tableCheck is the state check that a leader needs before it activates a table. After the activation, the previous program
@@ -45,7 +46,36 @@ func (u *upgrades) tableBlockers(now time.Duration, next wire.Rules, programs []
 	if !l.tables.isDone {
 		u.awaitTableCheck(now)
 	}
+	// A timer may have fired since the check. The leader has executed it before it appends the entry: see awaitsTimers.
+	if len(l.tables.obstacles) == 0 && r.replay.early.awaitsDismissal(r.replay.early.writes()) {
+		return []UpgradeBlocker{{Server: r.shared.identity.Server, Reason: earlyTimerReason}}
+	}
 	return l.tables.obstacles
+}
+
+// isTableDueBesideTimers reports whether the due rules activate a table that a timer could write to before their entry.
+func (u *upgrades) isTableDueBesideTimers() bool {
+	r, due := u.r, u.leader.due
+	if due == nil || !r.replay.early.enabled {
+		return false
+	}
+	_, hasTimers := r.group.StateMachine.(statemachine.Scheduled)
+	return hasTimers && r.applier.ActivatesTable(due.Schema)
+}
+
+// awaitsTimers reports whether the due entry must wait until the leader has executed its log. Any entry may fire a timer,
+// whose early write would be final if the activation followed it unseen.
+func (u *upgrades) awaitsTimers() bool {
+	return u.isTableDueBesideTimers() && u.r.applied+1 < u.r.node.Status().Next
+}
+
+// activateBeforeTimers appends such an entry before the Node can append its next clock entry. With frequent timers, the log
+// would otherwise never be fully executed.
+func (u *upgrades) activateBeforeTimers(now time.Duration) {
+	if u.isTableDueBesideTimers() {
+		u.plan(now)
+		u.appendDueRules(now)
+	}
 }
 
 // awaitTableCheck requests the check, and decides who waits for it. A member with a long replay can delay it for minutes.
@@ -92,6 +122,7 @@ const (
 		"since its start: wait until it has executed its log"
 	earlyWriteReason = "its program has refused commands that write to a table which is not active yet, and the previous program " +
 		"may have completed them: " + earlyWriteAdvice
+	earlyTimerReason = "its program has refused the work of a timer that writes to a table which is not active yet: " + earlyWriteAdvice
 )
 
 // noteCheck takes the verdict from the published reports of a check.
@@ -112,7 +143,10 @@ func (u *upgrades) noteCheck(check *wire.CheckRequest) {
 		return
 	}
 	for _, m := range members.Members() {
-		if compare.JudgeEarlyWrites(compare.ReportOf(check.Reports, compare.ReplicaOf(m)), check.Reports) != compare.EarlyHarmless {
+		switch report := compare.ReportOf(check.Reports, compare.ReplicaOf(m)); {
+		case report.EarlyTimer:
+			obstacles = append(obstacles, UpgradeBlocker{Server: m.ID, Reason: earlyTimerReason})
+		case compare.JudgeEarlyWrites(report, check.Reports) != compare.EarlyHarmless:
 			obstacles = append(obstacles, UpgradeBlocker{Server: m.ID, Reason: earlyWriteReason})
 		}
 	}

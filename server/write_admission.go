@@ -21,6 +21,8 @@ type admission struct {
 	ready      inputs     // admitted proposals; only the proposal fields are used
 	readyBytes int64
 
+	newCommands newCommands // rejected so far, but about to become active
+
 	job              *admitJob     // the job in the apply queue, or nil
 	idleJob          *admitJob     // a finished job, for reuse
 	waits, hasWaited bool          // whether ready is held back until job ends, and whether it was held back before
@@ -31,7 +33,10 @@ type admission struct {
 // hasAdmitted reports whether any proposals have passed or are undergoing the admission check, and are not appended yet.
 func (a *admission) hasAdmitted() bool { return a.job != nil || len(a.ready.proposals) > 0 }
 
-func (a *admission) isEmpty() bool { return len(a.waiting) == 0 && !a.hasAdmitted() }
+// isIdle reports whether no proposal is on its way to the log.
+func (a *admission) isIdle() bool { return len(a.waiting) == 0 && !a.hasAdmitted() }
+
+func (a *admission) isEmpty() bool { return a.isIdle() && len(a.newCommands) == 0 }
 
 // admitJob asks the state machine to check commands. The job uses copies of the commands: if leadership ends, their
 // callers are answered while the job may still be running.
@@ -59,6 +64,7 @@ func (a *admission) takeProposals(now time.Duration, in *inputs) {
 	r := a.r
 	r.quarantine.refuseProposals(in)
 	r.refuseProposalsWithoutState(in)
+	a.reviewNewCommands(now)
 	blocked := r.upgrades.awaitsRules()
 	needsAdmission := r.applier.Admits() || blocked
 	hasEarlier := len(a.waiting) > 0 || len(a.ready.proposals) > 0 // New proposals must not overtake these.
@@ -88,7 +94,7 @@ func (a *admission) takeProposals(now time.Duration, in *inputs) {
 		a.readyBytes += proposalSize(len(a.ready.proposals[i].Command))
 	}
 	r.proposals.addKeptBytes(a.readyBytes)
-	if a.isEmpty() {
+	if a.isIdle() {
 		a.ready.firstProposalAt = 0
 	} else if len(r.proposals.builtBlocks) > 0 {
 		a.ready.firstProposalAt = now // approximate: the arrival times of the remaining proposals are unknown
@@ -185,24 +191,32 @@ func (a *admission) finishJob(j *admitJob) {
 	}
 }
 
-// sortChecked empties a.checking: it fails the commands that the state machine has refused, and moves all other
-// proposals to a.ready. refusals has one result for each command, in order. A nil slice admits everything.
+// sortChecked empties a.checking: it moves the admitted proposals to a.ready, and fails the others unless they are new
+// commands. refusals has one result for each command, in order. A nil slice admits everything.
 func (a *admission) sortChecked(refusals []error) {
 	for _, p := range a.checking {
 		var refusal error
 		if p.Kind == raft.KindCommand && len(refusals) > 0 {
 			refusal, refusals = refusals[0], refusals[1:]
 		}
-		if size := proposalSize(len(p.Command)); refusal != nil {
-			a.r.proposals.addKeptBytes(-size)
-			a.noteRejection(refusal)
-			a.r.answer(p.done, nil, refusal)
-		} else {
-			a.ready.proposals, a.readyBytes = append(a.ready.proposals, p), a.readyBytes+size
+		a.noteFloor(&p)
+		switch {
+		case refusal == nil:
+			a.ready.proposals, a.readyBytes = append(a.ready.proposals, p), a.readyBytes+proposalSize(len(p.Command))
+		case a.isNewCommand(refusal):
+			a.newCommands = append(a.newCommands, newCommand{p, refusal}) // reviewNewCommands decides in this turn.
+		default:
+			a.reject(p, refusal)
 		}
 	}
 	clear(a.checking)
 	a.checking = a.checking[:0]
+}
+
+func (a *admission) reject(p proposal, why error) {
+	a.r.proposals.addKeptBytes(-proposalSize(len(p.Command)))
+	a.noteRejection(why)
+	a.r.answer(p.done, nil, why)
 }
 
 // probeBlockedJob appends an empty entry if the state machine has not finished an admission in time. A machine
@@ -226,9 +240,9 @@ func (a *admission) deadline() time.Duration {
 	case len(a.waiting) > 0 && a.job == nil && !r.upgrades.awaitsRules():
 		return r.now
 	case a.probeAt != 0:
-		return a.probeAt
+		return min(a.probeAt, a.newCommands.deadline())
 	}
-	return raft.Never
+	return a.newCommands.deadline()
 }
 
 // holdsReady reports whether the admitted proposals keep waiting for a larger batch.
@@ -239,7 +253,7 @@ func (a *admission) holdsReady() bool {
 
 // failAll fails all proposals that wait for admission. None of them has been appended.
 func (a *admission) failAll(why error) {
-	all := slices.Concat(a.ready.proposals[a.ready.proposalsHandled:], a.checking, a.waiting)
+	all := slices.Concat(a.ready.proposals[a.ready.proposalsHandled:], a.newCommands.proposals(), a.checking, a.waiting)
 	*a = admission{basePart: a.basePart}
 	for _, p := range all {
 		a.r.proposals.addKeptBytes(-proposalSize(len(p.Command)))
@@ -247,7 +261,7 @@ func (a *admission) failAll(why error) {
 	}
 }
 
-func (a *admission) hasOpenWork() bool { return len(a.waiting)+len(a.checking) > 0 }
+func (a *admission) hasOpenWork() bool { return len(a.waiting)+len(a.checking)+len(a.newCommands) > 0 }
 
 func (a *admission) releaseMemory() {
 	releaseBuffer(&a.waiting)

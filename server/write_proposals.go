@@ -329,6 +329,7 @@ func (q *proposalQueue) keep(in *inputs) (p proposal, ok bool) {
 		return p, false
 	}
 	p.bytes = 0 // finishTurn releases the proposal's inbox bytes in this turn
+	p.keptAt = r.now
 	q.addKeptBytes(size)
 	in.proposalsHandled++
 	return p, true

@@ -207,7 +207,7 @@ func newState() *cobra.Command {
 	release.Flags().StringVar(&confirm, "confirm", "", confirmHelp)
 	replace := newStateCommand("replace [CONFIG] ID", "Replace a server's state with the majority's, and keep the old one", groupRequiredHelp,
 		func(g *adminCall, words []string) error { return g.replaceState(words[0], force) })
-	replace.Flags().BoolVar(&force, "force", false, "copy the leader's state even if no majority shares it")
+	replace.Flags().BoolVar(&force, "force", false, "copy the leader's state even if no majority shares it, or it lacks writes")
 	c.AddCommand(save, release, replace)
 	return c
 }

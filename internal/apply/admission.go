@@ -2,6 +2,8 @@ package apply
 
 import (
 	"fmt"
+	"slices"
+	"strings"
 
 	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/internal/wire"
@@ -82,9 +84,23 @@ func (a *Applier) Admit(commands []wire.Command, refusals []error) (err error) {
 		default:
 			// Do not wrap the reason: if it matched ErrUnknown or ErrBusy, the caller would misread the command's outcome.
 			refusals[i] = fmt.Errorf("%w: %s", wire.ErrRejected, why.Error())
+			if a.namesInactiveCommand(why.Error()) {
+				refusals[i] = InactiveCommandError{refusals[i]}
+			}
 		}
 	}
 	return nil
+}
+
+// InactiveCommandError is the rejection of a command that the program has, but whose name is not active yet.
+type InactiveCommandError struct{ error }
+
+// Unwrap returns the rejection, which matches wire.ErrRejected.
+func (e InactiveCommandError) Unwrap() error { return e.error }
+
+// namesInactiveCommand allows for a machine that wraps a layer, and puts its own words before the layer's.
+func (a *Applier) namesInactiveCommand(reason string) bool {
+	return slices.ContainsFunc(a.Inspection().InactiveCommands, func(text string) bool { return strings.HasSuffix(reason, text) })
 }
 
 // hasResult reports whether a command has been executed, and its session still has the result.

@@ -15,6 +15,7 @@ import (
 type EarlyWrites struct {
 	First, Last  raft.Index
 	LastReplayed raft.Index // like Last, for the entries up to that of SetReplayEnd
+	FirstTimer   raft.Index // like First, for the writes of timers
 }
 
 // Exist reports whether there was an early write.
@@ -22,9 +23,11 @@ func (w EarlyWrites) Exist() bool { return w.First != 0 }
 
 // earlyWriteWatch turns the layer's count of early writes into EarlyWrites.
 type earlyWriteWatch struct {
-	found atomic.Pointer[EarlyWrites]
-	count uint64     // the layer's count after the entry index
-	index raft.Index // the last entry that found covers
+	found       atomic.Pointer[EarlyWrites]
+	count       uint64     // the layer's count after the entry index
+	timerCount  uint64     // rises with count if a timer has made the write
+	expireCount uint64     // the early writes during calls of Expire, which the layer may have counted for timers too
+	index       raft.Index // the last entry that found covers
 }
 
 // EarlyWrites returns the early writes of all finished calls to Execute. It is safe for concurrent use.
@@ -48,7 +51,7 @@ func (a *Applier) findEarlyWrites() {
 	if len(a.InactiveTables()) == 0 {
 		return
 	}
-	first, countBefore := a.early.index+1, a.early.count
+	first, countBefore, timersBefore := a.early.index+1, a.early.count, a.early.timerCount
 	if a.checks.lastExecution >= first {
 		a.Inspect()
 	}
@@ -60,6 +63,9 @@ func (a *Applier) findEarlyWrites() {
 	if !found.Exist() {
 		found.First = first
 	}
+	if found.FirstTimer == 0 && a.early.timerCount != timersBefore {
+		found.FirstTimer = first
+	}
 	found.Last = a.checks.lastExecution
 	if first <= a.checks.replayEnd {
 		found.LastReplayed = found.Last
@@ -68,10 +74,25 @@ func (a *Applier) findEarlyWrites() {
 	a.gaps.EarlyWrites = true
 }
 
+// expire fires the machine's timers at a clock entry. Any early write in that call is a timer's, even if the layer does not
+// know that, as in a Python class that an application has given timers.
+func (a *Applier) expire(i raft.Index) {
+	if len(a.InactiveTables()) == 0 {
+		a.scheduled.Expire(uint64(i), a.clusterTime)
+		return
+	}
+	a.Inspect()
+	before := a.Inspection().EarlyWrites
+	a.scheduled.Expire(uint64(i), a.clusterTime)
+	a.Inspect()
+	a.early.expireCount += a.Inspection().EarlyWrites - before
+}
+
 // watchEarlyWritesFromHere must follow the inspection of a replaced state. The layer may have counted the writes of a
 // backup's entries, which are not part of this log.
 func (a *Applier) watchEarlyWritesFromHere() {
-	a.early.count, a.early.index = a.Inspection().EarlyWrites, a.index
+	found := a.Inspection()
+	a.early.count, a.early.timerCount, a.early.index = found.EarlyWrites, found.EarlyTimerWrites+a.early.expireCount, a.index
 }
 
 func (a *Applier) forgetEarlyWrites() { a.early.found.Store(nil) }

@@ -128,11 +128,13 @@ func (s *State) executeAtomically(function func() error) error {
 func (s *State) Fire(field int, key string, function func()) {
 	var nextDue int64
 	var isSetAgain bool
+	earlyBefore := s.tables.earlyWrites
 	err := s.Execute(func() error {
 		defer func() { nextDue, isSetAgain = s.timers[field].Due(key) }() // A failed write panics.
 		function()
 		return nil
 	})
+	s.tables.earlyTimerWrites += s.tables.earlyWrites - earlyBefore
 	if err == nil || s.fieldCopy == nil {
 		return
 	}

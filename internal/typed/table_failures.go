@@ -18,7 +18,7 @@ func (s *tableSet) recordFailure(t *table, cause string) {
 // reportFailures adds the inactive tables, the failed writes and the faults of indexes to an inspection. With an inactive
 // table, the previous program has probably completed the same command, so this replica's state is wrong.
 func (s *tableSet) reportFailures(found *statemachine.Inspection) {
-	found.EarlyWrites = s.earlyWrites
+	found.EarlyWrites, found.EarlyTimerWrites = s.earlyWrites, s.earlyTimerWrites
 	for _, t := range s.tables {
 		if t.codec == nil {
 			found.InactiveTables = append(found.InactiveTables, t.item())

@@ -8,7 +8,7 @@
 // While a new field is not active, a note must name it if commands write to it. Otherwise reads must not copy the state.
 //
 // A release that adds a table, and writes to it before it is active, must end with every acknowledged command, at the latest
-// after going back.
+// after going back. The same holds for the work of timers. A new command must succeed as soon as the last server is ready.
 //
 // Releases that turn atomic commands on or off must switch at one entry. Adding or removing an index must change no result.
 package edits

@@ -9,20 +9,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/raft"
-	"github.com/oarlock/oarlock/statemachine"
 )
 
-// A largeState needs a second for each hash.
-type largeState struct{ layer }
-
-func (s largeState) StateHash() uint64 {
-	time.Sleep(time.Second)
-	return s.layer.StateHash()
-}
-
+// enlargeState makes the hashes of each server slow from its next start on.
 func (o *tableRollout) enlargeState() {
-	for i, release := range o.shop.releases {
-		o.shop.releases[i] = func() statemachine.StateMachine { return largeState{release().(layer)} }
+	for _, id := range o.IDs() {
+		o.hashTimes[id] = time.Second
 	}
 }
 
@@ -111,6 +103,7 @@ func TestAQuarantinedServerWithTheRightStateWarnsOfItsReplacement(t *testing.T) 
 		time.Sleep(checkTime)
 		require.True(t, o.statusOf(3).Checks.Quarantined)
 		require.Contains(t, strings.Join(o.Server(3).Status().Troubles, "\n"), "may have the only right state")
+		o.requireNoReplacement(3)
 		o.goBack()
 		require.NotContains(t, o.problems(), "not active yet")
 	})

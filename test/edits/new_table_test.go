@@ -34,11 +34,12 @@ const checkTime = 10 * time.Second
 // A tableRollout takes a shop through its releases. Its oracle is the set of acknowledged requests.
 type tableRollout struct {
 	*servertest.Cluster
-	t      *testing.T
-	random *rand.Rand
-	shop   shop
-	kinds  []string              // the kinds of requests that callers send during a rollout
-	runs   map[raft.ServerID]int // each server's release
+	t         *testing.T
+	random    *rand.Rand
+	shop      shop
+	kinds     []string              // the kinds of requests that callers send during a rollout
+	runs      map[raft.ServerID]int // each server's release
+	hashTimes map[raft.ServerID]time.Duration
 
 	lastID       int
 	acknowledged map[int]string
@@ -50,14 +51,18 @@ type tableRollout struct {
 }
 
 func startShop(t *testing.T, random *rand.Rand, servers int, configure func(*server.Options)) *tableRollout {
+	return shops[random.IntN(len(shops))].start(t, random, servers, configure)
+}
+
+func (s shop) start(t *testing.T, random *rand.Rand, servers int, configure func(*server.Options)) *tableRollout {
 	o := &tableRollout{
-		t: t, random: random, shop: shops[random.IntN(len(shops))], kinds: []string{order},
+		t: t, random: random, shop: s, kinds: []string{order}, hashTimes: map[raft.ServerID]time.Duration{},
 		runs: map[raft.ServerID]int{}, acknowledged: map[int]string{}, refused: map[int]string{},
 	}
 	o.Cluster = servertest.Start(t, servertest.Options{
 		Servers: servers, Seed: random.Uint64(), FailuresExpected: true,
 		Machine: func(id raft.ServerID) statemachine.StateMachine {
-			return build{o.shop.releases[o.runs[id]]().(layer), uint64(1 + o.runs[id])}
+			return buildOf(o.shop.releases[o.runs[id]](), 1+o.runs[id], o.hashTimes[id])
 		},
 		Configure: func(_ raft.ServerID, options *server.Options) {
 			options.Logger = slog.New(slog.NewTextHandler(o, &slog.HandlerOptions{Level: slog.LevelWarn}))
@@ -277,14 +282,38 @@ func (o *tableRollout) goBack() {
 	o.requireWhole()
 }
 
+// awaitReady waits for a server as Node.WaitReady does.
+func (o *tableRollout) awaitReady(id raft.ServerID) {
+	for began := time.Now(); o.Server(id).Barrier(o.t.Context(), raft.DefaultGroup) != nil; time.Sleep(time.Millisecond) {
+		require.Less(o.t, time.Since(began), checkTime, "server %d does not become ready", id)
+	}
+}
+
+// smokeTest calls the new command as soon as all servers are ready, if they all run the release.
+func (o *tableRollout) smokeTest(release int) {
+	if slices.ContainsFunc(o.IDs(), func(id raft.ServerID) bool { return o.runs[id] != release }) {
+		return
+	}
+	for _, id := range o.IDs() {
+		o.awaitReady(id)
+	}
+	_, err := o.shop.note(o.t.Context(), o.Client(), 1)
+	require.NoError(o.t, err, "a ready cluster rejects its new command")
+}
+
 func (o *tableRollout) releaseVersionedIndex() {
 	o.kinds = []string{order, invalidOrder, gift}
-	o.deploy(withVersionedIndex, true, o.sendSome)
+	o.hashTimes[o.anyServer()] = time.Duration(o.random.IntN(3)) * 20 * time.Millisecond
+	o.deploy(withVersionedIndex, true, func() {
+		o.smokeTest(withVersionedIndex)
+		o.sendSome()
+	})
 	o.requireWhole()
 	require.Equal(o.t, uint64(2), o.upgrade(client.UpgradeShow).Version)
 	for _, id := range o.IDs() {
 		got, err := o.shop.stock.Ask(o.t.Context(), replicaOf{o.Server(id)}, true)
 		require.NoError(o.t, err)
+		require.True(o.t, got.Index[-1], "server %d lacks the note", id)
 		for key, kind := range o.acknowledged {
 			require.Equal(o.t, kind == order, got.Index[key], "the index of server %d for %d", id, key)
 		}
@@ -321,6 +350,9 @@ func (o *tableRollout) run() (outcome string) {
 		o.requireWhole()
 		require.True(o.t, o.isIndexActive())
 		return "dismissed"
+	}
+	if o.oneIn(2) && o.replaceStates() {
+		return "replaced a wrong state" // The leader's snapshot has made its own refusals final.
 	}
 	o.goBack()
 	o.releaseVersionedIndex()

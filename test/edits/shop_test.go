@@ -5,6 +5,7 @@ import (
 	"errors"
 	"iter"
 	"maps"
+	"time"
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/statemachine"
@@ -73,6 +74,8 @@ type shop struct {
 	releases [3]func() statemachine.StateMachine
 	propose  func(context.Context, proposer, request) (bool, error)
 	stock    *oarlock.Query[bool, stock]
+	// note calls a command that the first release lacks. It stores the negative of its argument in Index.
+	note func(context.Context, proposer, int) (bool, error)
 }
 
 // shops has a shop whose orders are in a map, so that Index is its first table, and one with its orders in a table.
@@ -107,6 +110,10 @@ func newShop[O any](empty func() O, open func(*O) orders) (s shop) {
 	second := oarlock.NewModel(&indexedState[O]{Orders: empty()}, storeWithIndex)
 	third := oarlock.NewModel(&indexedState[O]{Orders: empty()}, storeOnly).Version(2, fillIndex, storeWithIndex)
 	for _, m := range []*oarlock.Model[*indexedState[O], request, bool]{second, third} {
+		s.note = oarlock.NewCommand(m, "note", func(s *indexedState[O], _ oarlock.Entry, id int) (bool, error) {
+			s.Index.Put(-id, true)
+			return true, nil
+		}).Propose
 		oarlock.NewQuery(m, "stock", func(s *indexedState[O], _ bool) (stock, error) {
 			return stock{maps.Collect(open(&s.Orders).All()), maps.Collect(s.Index.All())}, nil
 		})
@@ -133,3 +140,29 @@ type build struct {
 }
 
 func (b build) Build() uint64 { return b.number }
+
+// A timedBuild is a build whose model has timers.
+type timedBuild struct {
+	build
+	statemachine.Scheduled
+}
+
+// buildOf returns a machine as the build with the given number. Each of its hashes takes hashTime.
+func buildOf(m statemachine.StateMachine, number int, hashTime time.Duration) statemachine.StateMachine {
+	b := build{largeState{m.(layer), hashTime}, uint64(number)}
+	if timers, ok := m.(statemachine.Scheduled); ok {
+		return timedBuild{b, timers}
+	}
+	return b
+}
+
+// A largeState needs some time for each hash.
+type largeState struct {
+	layer
+	hashTime time.Duration
+}
+
+func (s largeState) StateHash() uint64 {
+	time.Sleep(s.hashTime)
+	return s.layer.StateHash()
+}

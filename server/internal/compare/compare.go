@@ -131,8 +131,10 @@ func compareStates(p *wire.CheckPair, check *wire.CheckRequest, a, b *wire.Check
 	case check.ID.Compare(p.StateCheck) < 0: // a delayed report must not undo a later check
 	case SameState(a, b):
 		p.StateCheck, p.StateAgreed, p.State, p.AcrossBuilds = check.ID, check.Index, wire.CheckRange{}, false
+		p.RefusedWrites = false
 	case differentState(a, b):
 		p.StateCheck = check.ID
+		p.RefusedWrites = LacksWritesOf(a, b, check.Reports) || LacksWritesOf(b, a, check.Reports)
 		// A quarantine proves a difference within one build, even if this replica has missed the check that found it.
 		isWithinBuild := a.Build == b.Build || a.Quarantined || b.Quarantined
 		wasWithinBuild := p.State.Through != 0 && !p.AcrossBuilds
@@ -311,11 +313,11 @@ func (f *Findings) difference(kind wire.DifferenceKind) (d wire.Difference, ok b
 	if len(d.Servers) == 0 {
 		d.Servers, d.Others = d.Others, nil
 	}
-	d.Text = differenceText(d)
+	d.Text = differenceText(d, f.HasRefusedWrites())
 	return d, true
 }
 
-func differenceText(d wire.Difference) string {
+func differenceText(d wire.Difference, hasRefusedWrites bool) string {
 	who := "between " + ServersText(d.Servers)
 	if len(d.Others) > 0 {
 		who = "between " + ServersText(d.Servers) + " and the others (" + ServersText(d.Others) + ")"
@@ -327,6 +329,9 @@ func differenceText(d wire.Difference) string {
 	entries := fmt.Sprintf("entries %d to %d", d.First, d.Last)
 	if d.First > 1 {
 		entries += ", or in earlier ones that a restart executed again"
+	}
+	if hasRefusedWrites {
+		return fmt.Sprintf("the state differs %s, first in %s: %s", who, entries, RefusedWritesAdvice)
 	}
 	return fmt.Sprintf("the state differs %s, first in %s: compare the states with `oarlock state save`, "+
 		"then correct the wrong one with `oarlock state replace ID`", who, entries)

@@ -102,8 +102,7 @@ func (o *rollout) deploy(next int) {
 	step := func(id raft.ServerID, release int) {
 		o.restartWithCalls(id, release)
 		if !held && !slices.ContainsFunc(order, func(id raft.ServerID) bool { return o.runs[id] != next }) {
-			time.Sleep(pause)
-			o.plain.activate(o.series[next])
+			o.activateWithSmokeTest(id, next)
 		}
 		o.exercise()
 	}
@@ -127,6 +126,22 @@ func (o *rollout) deploy(next int) {
 		o.checkDiscarded(written)
 		o.exercise()
 	}
+}
+
+// activateWithSmokeTest calls the new commands of a release as soon as its last server is ready.
+func (o *rollout) activateWithSmokeTest(last raft.ServerID, next int) {
+	known := o.plain.active.callable()
+	for o.cluster.Server(last).Barrier(o.ctx, raft.DefaultGroup) != nil {
+		require.NoError(o.t, o.ctx.Err(), "violation: server %d does not become ready", last)
+		time.Sleep(time.Millisecond)
+	}
+	o.plain.activate(o.series[next])
+	for _, name := range o.plain.active.callable() {
+		if !slices.Contains(known, name) {
+			o.callByName(o.cluster, next, name, &o.plain)
+		}
+	}
+	time.Sleep(pause)
 }
 
 // tryForbidden rolls out a forbidden edit until a server names the cause. It makes no calls, because their results are
@@ -186,7 +201,11 @@ func (o *rollout) call() {
 }
 
 func (o *rollout) callOnce(to proposer, release int, want *plain) {
-	name, row, n := pick(o.r, want.active.callable()...), o.r.IntN(rows), o.r.IntN(100)
+	o.callByName(to, release, pick(o.r, want.active.callable()...), want)
+}
+
+func (o *rollout) callByName(to proposer, release int, name string, want *plain) {
+	row, n := o.r.IntN(rows), o.r.IntN(100)
 	got, err := o.releases[release].Commands[name](o.ctx, to, row, n)
 	require.NoError(o.t, err, "%q", o.reports())
 	require.Equal(o.t, want.run(want.active.latest().bodies[name], row, n), got, "violation: the result of %s", name)

@@ -1,0 +1,207 @@
+package edits
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+)
+
+// These tests run in virtual time, so they can tell a call that has waited from one that has not.
+
+// atOnce is more than a command takes, and less than any timeout.
+const atOnce = 50 * time.Millisecond
+
+// withSlowCheck leaves server 1 as the leader of a rollout that lacks only the state check of server 3, which takes hashTime.
+func withSlowCheck(t *testing.T, hashTime time.Duration, test func(*testing.T, *tableRollout)) {
+	t.Helper()
+	withShop(t, 3, nil, func(t *testing.T, o *tableRollout) {
+		o.upgradeTwoServers()
+		o.stop(3, false)
+		o.hashTimes[3] = hashTime
+		o.start(3, withVersionedIndex)
+		o.awaitReady(3)
+		defer time.Sleep(3 * hashTime) // A server cannot close while it hashes.
+		test(t, o)
+	})
+}
+
+func (o *tableRollout) upgradeTwoServers() {
+	for _, id := range []raft.ServerID{1, 2} {
+		o.stop(id, false)
+		o.start(id, withVersionedIndex)
+		time.Sleep(checkTime)
+	}
+	require.NoError(o.t, o.Client().TransferLeadership(o.t.Context(), 1))
+	o.send(gift) // A leader that has served no command would let all of them wait.
+	time.Sleep(checkTime)
+}
+
+// startNote calls the new command, and returns once the leader has had time to answer.
+func (o *tableRollout) startNote(ctx context.Context, to proposer, id int) <-chan error {
+	outcome := make(chan error, 1)
+	go func() {
+		_, err := o.shop.note(ctx, to, id)
+		outcome <- err
+	}()
+	time.Sleep(atOnce)
+	synctest.Wait()
+	return outcome
+}
+
+func (o *tableRollout) requireRejectedAtOnce(outcome <-chan error, reason string) {
+	o.t.Helper()
+	require.Len(o.t, outcome, 1, "the command waits")
+	err := <-outcome
+	require.ErrorIs(o.t, err, oarlock.ErrRejected)
+	require.True(o.t, oarlock.NotApplied(err))
+	require.ErrorContains(o.t, err, reason)
+}
+
+func (o *tableRollout) notes() map[int]bool {
+	got, err := o.shop.stock.Ask(o.t.Context(), o.Client(), true)
+	require.NoError(o.t, err)
+	return got.Index
+}
+
+// proposerFunc lets a test send a command in another way, or change it.
+type proposerFunc func(context.Context, []byte) ([]byte, error)
+
+func (f proposerFunc) Propose(ctx context.Context, command []byte) ([]byte, error) {
+	return f(ctx, command)
+}
+
+// withoutClient submits commands to server 1, without a session.
+func (o *tableRollout) withoutClient() proposer {
+	s := o.Server(1)
+	return proposerFunc(func(ctx context.Context, command []byte) ([]byte, error) {
+		return s.Propose(ctx, raft.DefaultGroup, command)
+	})
+}
+
+func TestOnlyANewCommandWaitsForTheCheckOfANewTable(t *testing.T) {
+	withSlowCheck(t, 20*time.Second, func(t *testing.T, o *tableRollout) {
+		outcome := o.startNote(t.Context(), o.Client(), 1)
+		began := time.Now()
+		for range 300 { // These share the waiting command's session, until they have filled its window.
+			_, err := o.shop.propose(t.Context(), o.Client(), request{gift, 1})
+			require.NoError(t, err)
+		}
+		require.Empty(t, o.notes())
+		require.Less(t, time.Since(began), 5*time.Second)
+
+		unknown := oarlock.NewCommand(oarlock.ModelOf(&stock{}), "nose", func(*stock, oarlock.Entry, int) (bool, error) { return true, nil })
+		type laterRequest struct{ Kind, Coupon string }
+		later := oarlock.NewModel(&stock{}, func(*stock, oarlock.Entry, laterRequest) (bool, error) { return true, nil })
+		for reason, command := range map[string][]byte{"no command": unknown.Encode(1), "Coupon": later.Encode(laterRequest{gift, "c"})} {
+			other := proposerFunc(func(ctx context.Context, _ []byte) ([]byte, error) { return o.Client().Propose(ctx, command) })
+			o.requireRejectedAtOnce(o.startNote(t.Context(), other, 0), reason)
+		}
+		require.Empty(t, outcome)
+		require.NoError(t, <-outcome)
+		require.Equal(t, map[int]bool{-1: true}, o.notes())
+	})
+}
+
+func TestANewCommandWaitsForAtMostThirtySeconds(t *testing.T) {
+	withSlowCheck(t, 40*time.Second, func(t *testing.T, o *tableRollout) {
+		began := time.Now()
+		first := o.startNote(t.Context(), o.Client(), 1)
+		time.Sleep(20 * time.Second)
+		second := o.startNote(t.Context(), o.Client(), 2)
+		err := <-first
+		require.InDelta(t, 30, time.Since(began).Seconds(), 0.1)
+		require.ErrorIs(t, err, oarlock.ErrRejected)
+		require.Regexp(t, `"note".*waited 30s for the state check.*: server 3: [^;]*$`, err.Error())
+		require.NoError(t, <-second)
+		require.Equal(t, map[int]bool{-2: true}, o.notes())
+	})
+}
+
+func TestAtMost64NewCommandsWait(t *testing.T) {
+	withSlowCheck(t, 10*time.Second, func(t *testing.T, o *tableRollout) {
+		var outcomes []<-chan error
+		for id := range 64 {
+			outcomes = append(outcomes, o.startNote(t.Context(), o.Client(), id))
+		}
+		o.requireRejectedAtOnce(o.startNote(t.Context(), o.Client(), 64), "server 3")
+		for _, outcome := range outcomes {
+			require.NoError(t, <-outcome)
+		}
+		require.Len(t, o.notes(), 64)
+	})
+}
+
+func TestCancelledCommandsKeepNoOtherFromWaiting(t *testing.T) {
+	callers := map[string]func(*tableRollout) proposer{
+		"in a session": func(o *tableRollout) proposer { return o.Client() }, "without a client": (*tableRollout).withoutClient,
+	}
+	for name, caller := range callers {
+		t.Run(name, func(t *testing.T) {
+			withSlowCheck(t, 10*time.Second, func(t *testing.T, o *tableRollout) {
+				for id := range 70 {
+					ctx, cancel := context.WithCancel(t.Context())
+					outcome := o.startNote(ctx, caller(o), id)
+					cancel()
+					require.ErrorIs(t, <-outcome, server.ErrUnknown)
+				}
+				require.NoError(t, <-o.startNote(t.Context(), caller(o), 70))
+				require.Equal(t, map[int]bool{-70: true}, o.notes())
+			})
+		})
+	}
+}
+
+func TestANewCommandFollowsAChangeOfLeader(t *testing.T) {
+	withSlowCheck(t, 3*time.Second, func(t *testing.T, o *tableRollout) {
+		outcome, local := o.startNote(t.Context(), o.Client(), 1), o.startNote(t.Context(), o.withoutClient(), 2)
+		require.NoError(t, o.Client().TransferLeadership(t.Context(), 2))
+		require.True(t, oarlock.NotApplied(<-local))
+		require.NoError(t, <-outcome)
+		require.Equal(t, map[int]bool{-1: true}, o.notes())
+	})
+}
+
+func TestAWaitingCommandDoesNotDelayClose(t *testing.T) {
+	withSlowCheck(t, 10*time.Second, func(t *testing.T, o *tableRollout) {
+		outcome := o.startNote(t.Context(), o.withoutClient(), 1)
+		require.NoError(t, o.Server(1).CloseNow())
+		require.Len(t, outcome, 1)
+		require.ErrorIs(t, <-outcome, server.ErrClosed)
+	})
+}
+
+func TestAHoldEndsTheWaitOfANewCommand(t *testing.T) {
+	withSlowCheck(t, 10*time.Second, func(t *testing.T, o *tableRollout) {
+		outcome := o.startNote(t.Context(), o.Client(), 1)
+		o.upgrade(client.UpgradeHold)
+		time.Sleep(atOnce)
+		o.requireRejectedAtOnce(outcome, "not in the group's active schema")
+		o.requireRejectedAtOnce(o.startNote(t.Context(), o.Client(), 2), "not in the group's active schema")
+	})
+}
+
+func TestANewCommandDoesNotWaitForAnOlderOrStoppedMember(t *testing.T) {
+	withShop(t, 3, nil, func(t *testing.T, o *tableRollout) {
+		o.upgradeTwoServers()
+		o.requireRejectedAtOnce(o.startNote(t.Context(), o.Client(), 1), "not in the group's active schema")
+		o.stop(3, false)
+		time.Sleep(checkTime)
+		o.requireRejectedAtOnce(o.startNote(t.Context(), o.Client(), 1), "not in the group's active schema")
+	})
+}
+
+func TestANewCommandDoesNotWaitInADoubt(t *testing.T) {
+	withShop(t, 3, nil, func(t *testing.T, o *tableRollout) {
+		o.send(order)
+		o.restartAll(withEarlyIndex, true)
+		o.requireRejectedAtOnce(o.startNote(t.Context(), o.Client(), 1), "not in the group's active schema")
+	})
+}
