@@ -166,12 +166,12 @@ func (c *closeSnapshot) measuredTime() time.Duration {
 
 // rowsTime returns the likely duration of a snapshot of tables, if all entries since the last one have added rows.
 func (c *closeSnapshot) rowsTime() time.Duration {
-	s := &c.r.snapshots
-	added := rowsWriteTime(s.logBytes, s.replayTime)
-	if s.measured {
+	r := c.r
+	added := rowsWriteTime(r.snapshots.logBytes, r.snapshots.replayTime)
+	if r.snapshots.measured {
 		return c.measuredTime() + added
 	}
-	return rowsWriteTime(s.bytes, s.restoreTime()) + added
+	return rowsWriteTime(r.snapshots.bytes, r.snapshots.restoreTime()) + added
 }
 
 // reserve reports whether some work, and the syncs of a number of files, fit into the time that is left. A step must not
