@@ -16,6 +16,9 @@ var (
 	ErrBusy = wire.ErrBusy
 	// ErrTooLarge reports a command or query larger than sizes.command_bytes_max (default 2 MiB). Nothing was executed.
 	ErrTooLarge = wire.ErrTooLarge
+	// ErrResultTooLarge reports a result larger than limits.result_bytes_max (default 2 MiB). A command was executed, and
+	// stays executed even if its model is atomic; only its result is lost. A query can fail with it too.
+	ErrResultTooLarge = wire.ErrResultTooLarge
 	// ErrRejected reports that the state machine did not admit a command; the message gives its reason. Nothing was
 	// executed, unless the error also matches ErrUnknown because of an earlier attempt.
 	ErrRejected = wire.ErrRejected

@@ -1,0 +1,179 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/internal/testcluster"
+)
+
+// This file has the recipes of docs/go/tables.md for updates and for pages.
+
+type notebook struct {
+	Notes        oarlock.Table[string, note] // by title
+	LastRevision uint64
+}
+
+type note struct {
+	Title, Text string
+	Revision    uint64 // 0 if the note does not exist
+}
+
+var errChanged = errors.New("the note has changed since it was read")
+
+var notebookModel = oarlock.ModelOf(&notebook{}).Named("notebook").Strict().Atomic().Errors(errChanged)
+
+var getNote = oarlock.NewQuery(notebookModel, "get", func(s *notebook, title string) (note, error) {
+	n, _ := s.Notes.Get(title)
+	n.Title = title
+	return n, nil
+})
+
+var saveNote = oarlock.NewCommand(notebookModel, "save", func(s *notebook, _ oarlock.Entry, n note) (uint64, error) {
+	if stored, _ := s.Notes.Get(n.Title); stored.Revision != n.Revision {
+		return 0, errChanged
+	}
+	if n.size() > pageBytesMax {
+		return 0, errors.New("the note is too long")
+	}
+	s.LastRevision++
+	n.Revision = s.LastRevision
+	s.Notes.Put(n.Title, n)
+	return n.Revision, nil
+})
+
+// update calls change again whenever another caller was faster.
+func update(ctx context.Context, node *oarlock.Node, title string, change func(*note)) error {
+	for pause := time.Millisecond; ; pause = min(2*pause, time.Second) {
+		n, err := getNote.Ask(ctx, node, title)
+		if err != nil {
+			return err
+		}
+		change(&n)
+		if _, err = saveNote.Propose(ctx, node, n); !errors.Is(err, errChanged) {
+			return err // After an unknown outcome, a retry could apply the change twice.
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(rand.N(pause)):
+		}
+	}
+}
+
+const pageBytesMax = 1 << 20 // half of the default limit
+
+// size is at least that of the note's encoding.
+func (n note) size() int { return len(n.Title) + len(n.Text) + 64 }
+
+type notePage struct {
+	Notes []note
+	More  bool
+	Next  string // the title with which the next page begins
+}
+
+var listNotes = oarlock.NewQuery(notebookModel, "list", func(s *notebook, first string) (page notePage, _ error) {
+	size := 0
+	for title, n := range s.Notes.From(first) {
+		size += n.size()
+		if size > pageBytesMax && len(page.Notes) > 0 {
+			page.More, page.Next = true, title
+			break
+		}
+		page.Notes = append(page.Notes, n)
+	}
+	return page, nil
+})
+
+func eachNote(ctx context.Context, node *oarlock.Node, visit func(note)) (err error) {
+	for page := (notePage{More: true}); page.More; {
+		if page, err = listNotes.Ask(ctx, node, page.Next); err != nil {
+			return err
+		}
+		for _, n := range page.Notes {
+			visit(n)
+		}
+	}
+	return nil
+}
+
+// takeNotes deletes all notes, and returns them without regard to their size.
+var takeNotes = oarlock.NewCommand(notebookModel, "take", func(s *notebook, _ oarlock.Entry, _ struct{}) (all []note, _ error) {
+	for _, n := range s.Notes.All() {
+		all = append(all, n)
+	}
+	s.Notes.Clear()
+	return all, nil
+})
+
+func startNotebook(t *testing.T) (context.Context, *oarlock.Node) {
+	ctx, c := testcluster.Context(t), testcluster.New[*oarlock.Node](t)
+	o := oarlock.Options{Cluster: t.Name(), ID: 1, Dir: c.Dir(1), Machine: notebookModel.New(), Logger: slog.New(slog.DiscardHandler)}
+	node := c.Add(1)(oarlock.Run(ctx, o, oarlock.Member{ID: 1, Address: c.Address(1)}))
+	require.NoError(t, node.WaitReady(ctx))
+	return ctx, node
+}
+
+func TestConcurrentUpdatesLoseNoChange(t *testing.T) {
+	t.Parallel()
+	ctx, node := startNotebook(t)
+	const letters = "abcdefgh"
+	outcomes := make(chan error, len(letters))
+	for _, letter := range letters {
+		go func() { outcomes <- update(ctx, node, "list", func(n *note) { n.Text += string(letter) }) }()
+	}
+	for range letters {
+		require.NoError(t, <-outcomes)
+	}
+	n, err := getNote.Ask(ctx, node, "list")
+	require.NoError(t, err)
+	require.ElementsMatch(t, []byte(letters), []byte(n.Text))
+}
+
+func TestUpdateNoticesANoteThatWasDeletedAndCreatedAgain(t *testing.T) {
+	t.Parallel()
+	ctx, node := startNotebook(t)
+	write := func(text string) { require.NoError(t, update(ctx, node, "list", func(n *note) { n.Text = text })) }
+	write("first")
+	var seen []string
+	require.NoError(t, update(ctx, node, "list", func(n *note) {
+		seen = append(seen, n.Text)
+		if len(seen) == 1 {
+			_, err := takeNotes.Propose(ctx, node, struct{}{})
+			require.NoError(t, err)
+			write("second")
+		}
+	}))
+	require.Equal(t, []string{"first", "second"}, seen)
+}
+
+func TestPagesReturnMoreThanOneResultCanHold(t *testing.T) {
+	t.Parallel()
+	ctx, node := startNotebook(t)
+	sizes := func() (found []int) {
+		require.NoError(t, eachNote(ctx, node, func(n note) { found = append(found, len(n.Text)) }))
+		return found
+	}
+	want := []int{1, 700 << 10, 700 << 10, 0, 2, pageBytesMax - note{Title: "5"}.size(), 3}
+	for i, size := range want {
+		_, err := saveNote.Propose(ctx, node, note{Title: fmt.Sprint(i), Text: strings.Repeat("x", size)})
+		require.NoError(t, err)
+	}
+	_, err := saveNote.Propose(ctx, node, note{Text: strings.Repeat("x", pageBytesMax)})
+	require.ErrorContains(t, err, "too long")
+	require.Equal(t, want, sizes())
+
+	_, err = takeNotes.Propose(ctx, node, struct{}{})
+	require.ErrorIs(t, err, oarlock.ErrResultTooLarge)
+	require.False(t, oarlock.NotApplied(err))
+	require.Empty(t, sizes(), "an atomic command stays executed")
+}
