@@ -2,7 +2,9 @@ package tables
 
 import (
 	"fmt"
+	"maps"
 	"math/big"
+	"math/rand/v2"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -14,6 +16,7 @@ import (
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/internal/rows"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
@@ -144,4 +147,45 @@ func TestStatusNamesAnUndoneTimer(t *testing.T) {
 	m.next = func(s *plant) { s.Jobs.Put(pair{Name: tooLongText}, job{}) }
 	m.modelMachine.(statemachine.Scheduled).Expire(2, 5)
 	require.Contains(t, fmt.Sprint(m.Inspect().CallProblems), `the function of the timer "sweep" in state.Alarms has failed, and was undone`)
+}
+
+// The undo keeps its buffers for the next command, but not beyond a certain size. No other test has commands that large.
+func TestCommandOfAnySizeLeavesNothingForALaterUndo(t *testing.T) {
+	type state struct {
+		Rows   oarlock.Table[int, string]
+		Alarms oarlock.Timers
+	}
+	changes := map[string]func(s *state, round, size int){
+		"many rows": func(s *state, round, size int) {
+			for i := range size {
+				s.Rows.Put(i%3, strconv.Itoa(round))
+			}
+		},
+		"one long row": func(s *state, round, size int) { s.Rows.Put(0, strconv.Itoa(round)+largeText[:size]) },
+		"many timers": func(s *state, round, size int) {
+			for i := range size {
+				s.Alarms.Set(oarlock.Entry{}, strconv.Itoa(i%3), time.Duration(1+round))
+			}
+		},
+	}
+	r := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
+	for _, name := range slices.Sorted(maps.Keys(changes)) {
+		m, oracle, round := newMachine[state](atomicProgram), newMachine[state](), 0
+		run := func(size int, refusal error) {
+			round++
+			change := func(s *state) { changes[name](s, round, size) }
+			require.Equal(t, refusal != nil, m.refuse(refusal, change) != nil)
+			if refusal == nil {
+				require.NoError(t, oracle.write(change))
+			}
+			require.Equal(t, oracle.StateHash(), m.StateHash(), "the undo has left another state: %s, round %d", name, round)
+		}
+		for bits := 0; bits <= 15; bits += 5 {
+			for _, refusal := range []error{errRefused, nil} {
+				run(1<<bits+r.IntN(10), refusal)
+				run(3, nil)
+				run(3, errRefused)
+			}
+		}
+	}
 }
