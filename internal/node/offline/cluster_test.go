@@ -206,6 +206,23 @@ func (s *testStore) flip(texts ...string) {
 	require.GreaterOrEqual(s.t, found, len(texts))
 }
 
+// deleteWriteAheadLogs does what a job that cleans up *.log files does to a Pebble log.
+func (s *testStore) deleteWriteAheadLogs() {
+	for path := range s.read() {
+		if filepath.Ext(path) == ".log" {
+			require.NoError(s.t, os.Remove(path))
+		}
+	}
+}
+
+// restart makes a Pebble log move its saves out of the write-ahead logs.
+func (s *testStore) restart(kind string) {
+	require.NoError(s.t, s.log.Close())
+	var err error
+	s.log, err = testLogs.Drivers[kind].Open(s.dir.Log(), nil)
+	require.NoError(s.t, err)
+}
+
 // outcome is the result of recovering one group.
 type outcome struct {
 	Choice

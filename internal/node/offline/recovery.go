@@ -80,6 +80,7 @@ func (r *Recovery) openStores(dirs []string) error {
 		case err != nil:
 			r.Unreadable = append(r.Unreadable, err.Error())
 		default:
+			s.addForgottenGroups()
 			r.Stores = append(r.Stores, s)
 		}
 	}

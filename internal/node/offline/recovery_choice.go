@@ -166,11 +166,11 @@ func (r *Recovery) loadCopies(group raft.GroupID) (copies []*Stopped, problems [
 		case errors.Is(err, server.ErrNoGroup): // Skip a replica that was erased.
 		case err != nil:
 			problems = append(problems, fmt.Sprintf("server %d: %v", store.Server, err))
-		case s.Last > 0 || listed && s.refusal != nil:
+		case s.Last > 0 || listed && s.refusal != nil || s.isForgotten():
 			copies = append(copies, s)
 		}
 	}
-	return copies, problems
+	return judgeForgottenCopies(copies), problems
 }
 
 // copyOf is like OfGroup, but tolerates damage, and finds the intact entries.

@@ -192,6 +192,77 @@ func TestRandomDamageGivesOnlyAHistoryThatAServerHad(t *testing.T) {
 	t.Log(counts)
 }
 
+func TestDeletedWriteAheadLogsCostNoSnapshot(t *testing.T) {
+	slowtest.Mark(t)
+	seed, counts := testcluster.Seed(t), map[string]int{}
+	for run := range *runs / 2 { // A Pebble log syncs, so its runs take longer.
+		t.Run(fmt.Sprint(run), func(t *testing.T) {
+			random := rand.New(rand.NewPCG(seed, uint64(run)))
+			stores := newStores(t, []int{1, 3, 3}[random.IntN(3)], node.LogPebble, 1, 2)
+			groups := []*groupModel{{id: 1}, {id: 2}}
+			for i := range 2 + random.IntN(60) {
+				groups[i%2].step(stores, random)
+				if random.IntN(40) == 0 {
+					stores[random.IntN(len(stores))].restart(node.LogPebble)
+				}
+			}
+			newest := map[raft.GroupID]int{}
+			for _, s := range stores {
+				for _, g := range groups {
+					state, err := s.log.Load(g.id)
+					require.NoError(t, err)
+					newest[g.id] = max(newest[g.id], int(state.Snapshot.Index))
+				}
+			}
+			stores.stop()
+			for damaged, i := range random.Perm(len(stores)) {
+				stores[i].deleteWriteAheadLogs()
+				for _, g := range groups {
+					counts[g.check(t, stores, damaged+1, random)]++
+					o, _ := stores.recoverAsAdvised(g.id)
+					if named := advice.FindStringSubmatch(o.Doubt); named != nil {
+						o = stores.recoverGroup(g.id, raft.ServerID(named[1][0]-'0'))
+					}
+					require.GreaterOrEqual(t, o.last, newest[g.id], "a snapshot was ignored: %+v", o)
+				}
+			}
+			if newest[1] > 0 && newest[2] > 0 {
+				r := stores.open(raft.ServerID(1 + random.IntN(len(stores))))
+				require.NoError(t, r.CheckLosses())
+				require.Len(t, r.Choices, 2)
+				for _, c := range r.Choices {
+					require.GreaterOrEqual(t, int(c.Source.Last), newest[c.Group], "a snapshot of a set was ignored: %+v", c)
+					require.Contains(t, c.Doubt, "acknowledged writes may be missing")
+				}
+			}
+		})
+	}
+	t.Log(counts)
+}
+
+func TestLogThatHasForgottenItsGroupsCountsAsRefusedOnlyIfItsSnapshotIsNewer(t *testing.T) {
+	stores := newStores(t, 3, node.LogPebble, 1, 2, 3)
+	h := history{}.with(1, "a", "b", "c", "d")
+	for _, group := range []raft.GroupID{1, 2} {
+		stores[0].snapshot(group, h[:1+group], true)
+		stores[0].follow(group, h, 4, nil)
+		stores[1].follow(group, h[:2], 2, nil)
+	}
+	stores[0].follow(3, h, 4, nil)
+	stores.stop()
+	stores[0].deleteWriteAheadLogs()
+
+	o, withUse := stores[:2].recoverAsAdvised(1)
+	require.True(t, o.is(h[:2]) && !withUse, "%+v", o)
+	o, withUse = stores[:2].recoverAsAdvised(2)
+	require.True(t, o.is(h[:3]) && withUse, "%+v", o)
+	require.Contains(t, o.Doubt, "ends with entry 3, and acknowledged writes may be missing")
+
+	r := stores[:1].open(1)
+	require.ErrorContains(t, r.CheckLosses(), "no usable copy of group 3", "a group without a snapshot is not left out silently")
+	require.Contains(t, strings.Join(r.Damage(), "\n"), "has lost all entries of group 2")
+}
+
 // checkRescue gives the stores the snapshots of their databases, which may lag or belong to another cluster.
 func (g *groupModel) checkRescue(t *testing.T, stores testStores, damaged int, random *rand.Rand) {
 	for _, s := range stores {

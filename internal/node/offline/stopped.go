@@ -57,6 +57,7 @@ type Stopped struct {
 	stored        storedir.GroupRemains
 	refusal       error
 	damage        []string
+	forgotten     []raft.GroupID // those of Groups of which the log has lost every save
 
 	scan      func() (*storedir.Remains, error) // reads the original log tolerantly, once for all groups
 	copyDir   string                            // the temporary directory with the copy of the log
@@ -118,7 +119,7 @@ func Open(dir datadir.Dir, scratch string, group raft.GroupID, logs node.LogSpec
 func (s *Stopped) OfGroup(group raft.GroupID) (*Stopped, error) {
 	view := &Stopped{
 		Identity: s.Identity, Dir: s.Dir, Group: group, Groups: s.Groups, copyDir: s.copyDir, log: s.log, snapshots: s.snapshots, shared: true,
-		refusal: s.refusal, scan: s.scan,
+		refusal: s.refusal, scan: s.scan, forgotten: s.forgotten,
 	}
 	return view, view.loadGroup()
 }
@@ -135,7 +136,8 @@ func (s *Stopped) loadState() (err error) {
 }
 
 func (s *Stopped) loadGroup() error {
-	if s.Group != raft.DefaultGroup && !slices.Contains(s.Groups, s.Group) && s.refusal == nil { // Damage can hide a group.
+	isUnlisted := s.Group != raft.DefaultGroup && !slices.Contains(s.Groups, s.Group)
+	if isUnlisted && s.refusal == nil && !s.hasForgottenGroup() { // Damage can hide a group.
 		return fmt.Errorf("%w: %s has no group %d; its groups are %v", server.ErrNoGroup, s.Dir, s.Group, s.Groups)
 	}
 	err := s.loadLog()
