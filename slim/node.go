@@ -63,6 +63,7 @@ func (o RunOptions) start(ctx context.Context, members []raft.Member) (_ *node.N
 	spec.List = &node.List{ReplaceDisk: o.ReplaceDisk, NoBootstrap: o.NoBootstrap}
 	if o.InitialBackup != "" {
 		path := workdir.Absolute(o.InitialBackup)
+		spec.List.BackupPath = path
 		spec.List.Backup = func(_ context.Context, use func(io.Reader) error) error { return backup.WithFile(path, use) }
 	}
 	isSpare := func(id raft.ServerID) bool {

@@ -1,11 +1,8 @@
 package node
 
 import (
-	"bytes"
 	"context"
-	"errors"
 	"fmt"
-	"io"
 	"os"
 	"slices"
 	"sync/atomic"
@@ -78,6 +75,9 @@ func (s *Server) reportBackups() {
 		unused = append(unused, skipped.report)
 	}
 	s.setUnusedBackups(unused)
+	if status.Born && s.spec.judgesInitialBackup() {
+		s.addUnusedBackup(s.describeNeverRestored(status.Term))
+	}
 }
 
 // loadRestore reads the record of the restore that has created the store.
@@ -130,6 +130,13 @@ func (s *Server) setUnusedBackups(reports []string) {
 		}
 	}
 	s.backups.unused.Store(&reports)
+}
+
+// addUnusedBackup adds a report, unless it is empty or known.
+func (s *Server) addUnusedBackup(report string) {
+	if known := s.unusedBackups(); report != "" && !slices.Contains(known, report) {
+		s.setUnusedBackups(append(slices.Clone(known), report))
+	}
 }
 
 // restoreAdvice says how to restore a file instead of the present data.
@@ -201,17 +208,28 @@ func (s *Server) watchUnusedBackups(ctx context.Context) {
 	for s.spec.waiting && clock.Sleep(ctx, unusedBackupInterval) {
 		s.setUnusedBackups(s.spec.describeMisnamedBackups())
 	}
-	for copied := s.backups.copied; copied != nil; {
-		if status, _ := s.GroupStatus(raft.DefaultGroup); status.Born {
-			if !s.wasRestoredElsewhere(ctx, copied, status.Term) {
-				s.setUnusedBackups(append(slices.Clone(s.unusedBackups()), copied.report))
-			}
-			return
-		}
+	copied, judgesInitial := s.backups.copied, s.spec.judgesInitialBackup()
+	if copied == nil && !judgesInitial {
+		return
+	}
+	status, _ := s.GroupStatus(raft.DefaultGroup)
+	for !status.Born {
 		if !clock.Sleep(ctx, unusedBackupInterval) {
 			return
 		}
+		status, _ = s.GroupStatus(raft.DefaultGroup)
 	}
+	if copied != nil && !s.wasRestoredElsewhere(ctx, copied, status.Term) {
+		s.addUnusedBackup(copied.report)
+	}
+	if !judgesInitial {
+		return
+	}
+	report := s.describeNeverRestored(status.Term)
+	if report == "" {
+		report = s.describeOtherSource(ctx)
+	}
+	s.addUnusedBackup(report)
 }
 
 // wasRestoredElsewhere reports whether another server seems to have restored the cluster from the same backup. If that
@@ -224,38 +242,4 @@ func (s *Server) wasRestoredElsewhere(ctx context.Context, copied *skippedBackup
 	return !slices.ContainsFunc(answers, func(a remote.Answer) bool {
 		return a.Status.RestoredFrom != "" && a.Status.RestoredFrom != copied.source
 	})
-}
-
-// describeMisnamedBackups names the backups in the directory of a server that has no backup to restore.
-func (s *Spec) describeMisnamedBackups() (reports []string) {
-	if s.List != nil && (s.List.Backup != nil || s.List.placed != nil) {
-		return nil
-	}
-	paths, _ := s.Self.Dir.PossibleBackups() // Creating the store reports a directory that cannot be read.
-	for _, path := range paths {
-		hasOwnReport := !s.waiting && s.List != nil && path == s.List.skipped
-		if hasOwnReport || path == s.Self.Dir.PlacedBackup() || !beginsLikeBackup(path) {
-			continue
-		}
-		why := "only a file named " + datadir.PlacedBackupName + " is restored"
-		if s.List == nil {
-			why = "only a server that starts from a list of members restores a file, and only one named " + datadir.PlacedBackupName
-		}
-		reports = append(reports, fmt.Sprintf("the backup %s was not restored, because %s; %s", path, why, s.restoreAdvice()))
-	}
-	return reports
-}
-
-// beginsLikeBackup reports whether a file has the mark of a backup. It may be incomplete, or of a newer release.
-func beginsLikeBackup(path string) bool {
-	head := make([]byte, 16) // This covers the mark, and every backup is longer.
-	err := backup.WithFile(path, func(from io.Reader) error {
-		_, err := io.ReadFull(from, head)
-		return err
-	})
-	if err != nil {
-		return false
-	}
-	_, err = backup.NewReader(bytes.NewReader(head))
-	return !errors.Is(err, backup.ErrFormat)
 }

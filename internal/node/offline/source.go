@@ -55,6 +55,15 @@ func (s Source) Stream(ctx context.Context, use func(io.Reader) error) error {
 	return backup.WithFile(s.Path, use)
 }
 
+// DescribeArchive returns the cluster of an archive, and about the time of the chosen state. That is zero if it is unknown.
+func (s Source) DescribeArchive(ctx context.Context) (raft.ClusterID, time.Time, error) {
+	info, err := archive.Describe(ctx, s.Archive)
+	if err != nil || !s.At.Time.IsZero() || s.At.Index != 0 || len(info.Ranges) == 0 {
+		return info.Cluster, s.At.Time, err
+	}
+	return info.Cluster, info.Ranges[len(info.Ranges)-1].To, nil
+}
+
 // Ends reads the whole source, and returns the last entry of each group. It fails for a source of another cluster.
 // It copies what it has read to progress.
 func (s Source) Ends(ctx context.Context, cluster raft.ClusterID, progress io.Writer) (map[raft.GroupID]wire.Position, error) {

@@ -1,0 +1,85 @@
+package node
+
+import (
+	"bytes"
+	"compress/gzip"
+	"errors"
+	"fmt"
+	"io"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/node/datadir"
+)
+
+// describeMisnamedBackups names the backups in the directory of a server that has no backup to restore.
+func (s *Spec) describeMisnamedBackups() (reports []string) {
+	if s.List != nil && (s.List.Backup != nil || s.List.placed != nil) {
+		return nil
+	}
+	why := "only a file named " + datadir.PlacedBackupName + " is restored"
+	if s.List == nil {
+		why = "only a server that starts from a list of members restores a file, and only one named " + datadir.PlacedBackupName
+	}
+	paths, _ := s.Self.Dir.PossibleBackups() // Creating the store reports a directory that cannot be read.
+	for _, path := range paths {
+		hasOwnReport := !s.waiting && s.List != nil && path == s.List.skipped
+		if hasOwnReport || path == s.Self.Dir.PlacedBackup() {
+			continue
+		}
+		switch head := readHead(path); {
+		case beginsLikeBackup(bytes.NewReader(head)):
+			reports = append(reports, fmt.Sprintf("the backup %s was not restored, because %s; %s", path, why, s.restoreAdvice()))
+		case mayHoldBackup(filepath.Base(path), head):
+			reports = append(reports, fmt.Sprintf("the file %s was not restored, because it is compressed or encrypted; "+
+				"if it holds a backup, unpack it first; %s", path, s.restoreAdvice()))
+		}
+	}
+	return reports
+}
+
+// headBytes covers the header of a gzip file, and the first bytes of its content.
+const headBytes = 4 << 10
+
+// readHead returns the beginning of a file, or nil if it cannot be read.
+func readHead(path string) (head []byte) {
+	err := backup.WithFile(path, func(from io.Reader) (err error) {
+		head, err = io.ReadAll(io.LimitReader(from, headBytes))
+		return err
+	})
+	if err != nil {
+		return nil
+	}
+	return head
+}
+
+// beginsLikeBackup reports whether a stream has the mark of a backup. It may be incomplete, or of a newer release.
+func beginsLikeBackup(from io.Reader) bool {
+	head := make([]byte, 16) // This covers the mark, and every backup is longer.
+	if _, err := io.ReadFull(from, head); err != nil {
+		return false
+	}
+	_, err := backup.NewReader(bytes.NewReader(head))
+	return !errors.Is(err, backup.ErrFormat)
+}
+
+// packingMarks are the first bytes that zstd, pzstd, xz, bzip2, lz4, zip, 7-Zip and age write.
+var packingMarks = []string{"\x28\xb5\x2f\xfd", "\x50\x2a\x4d\x18", "\xfd7zXZ\x00", "BZh", "\x04\x22\x4d\x18", "PK\x03\x04", "7z\xbc\xaf", "age-encryption"}
+
+// mayHoldBackup reports whether a file with this name and beginning seems to be a compressed or an encrypted backup. Only
+// gzip is unpacked, because other libraries would enlarge every program.
+func mayHoldBackup(name string, head []byte) bool {
+	if len(head) == 0 {
+		return false
+	}
+	switch filepath.Ext(name) {
+	case ".gpg", ".enc", ".br", ".tar": // These have no mark at their beginning.
+		return strings.Contains(name, "backup")
+	}
+	if content, err := gzip.NewReader(bytes.NewReader(head)); err == nil {
+		return strings.Contains(name, "backup") || beginsLikeBackup(content)
+	}
+	return slices.ContainsFunc(packingMarks, func(mark string) bool { return bytes.HasPrefix(head, []byte(mark)) })
+}

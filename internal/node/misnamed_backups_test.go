@@ -1,0 +1,65 @@
+package node
+
+import (
+	"bytes"
+	"compress/gzip"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/node/datadir"
+	"github.com/oarlock/oarlock/raft"
+)
+
+func gzipped(t *testing.T, content []byte) []byte {
+	var packed bytes.Buffer
+	w := gzip.NewWriter(&packed)
+	_, err := w.Write(content)
+	require.NoError(t, err)
+	require.NoError(t, w.Close())
+	return packed.Bytes()
+}
+
+func TestPackedBackupsAreNamedButOtherFilesAreNot(t *testing.T) {
+	var file bytes.Buffer
+	_, err := backup.NewWriter(&file, backup.Info{
+		Cluster: raft.ClusterID{1}, Last: 1,
+		Snapshot: raft.SnapshotMeta{Group: 1, Index: 1, Term: 1, Size: 1, Membership: raft.Membership{Voters: []raft.Member{{ID: 1, Store: raft.StoreID{1}, Address: "a:1"}}}},
+	})
+	require.NoError(t, err)
+	for random := rand.New(rand.NewPCG(1, 1)); file.Len() < 100*headBytes; {
+		file.WriteByte(byte(random.IntN(100)))
+	}
+	text := []byte("a line of the application's own log\n")
+	packed := map[string][]byte{"restore.backup.gz": gzipped(t, file.Bytes()), "backups.tar.gz": gzipped(t, text), "restore.backup.gpg": text}
+	if _, err := os.Stat("/proc/self/fd"); err == nil {
+		packed["monday"] = gzipped(t, file.Bytes())
+	}
+	for _, tool := range []string{"zstd", "xz", "bzip2", "lz4"} {
+		if _, err := exec.LookPath(tool); err != nil {
+			continue
+		}
+		command := exec.CommandContext(t.Context(), tool, "-c", "-1")
+		command.Stdin = bytes.NewReader(file.Bytes()[:headBytes])
+		packed["daily.backup."+tool], err = command.Output()
+		require.NoError(t, err)
+	}
+	reportsOf := func(name string, content []byte) []string {
+		s := &Spec{List: new(List)}
+		s.Self.Dir = datadir.Dir(t.TempDir())
+		require.NoError(t, os.WriteFile(s.Self.Dir.Path(name), content, 0o600))
+		return s.describeMisnamedBackups()
+	}
+	for name, content := range packed {
+		reports := reportsOf(name, content)
+		require.Len(t, reports, 1, name)
+		require.Contains(t, reports[0], name+" was not restored, because it is compressed")
+	}
+	for name, content := range map[string][]byte{"app.log.1.gz": gzipped(t, text), "backup.log": text, "secrets.gpg": text, "backup.gz": nil} {
+		require.Empty(t, reportsOf(name, content), name)
+	}
+}
