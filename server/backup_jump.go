@@ -26,7 +26,7 @@ type jumpWork struct {
 	snapshot   raft.SnapshotMeta // the durable snapshot at the new index
 	machineErr error             // why the state machine could not produce that snapshot
 	gaps       apply.Gaps
-	dropped    map[string]uint64 // the elements of the backup's snapshot that the program has left out, by field
+	dropped    map[string]uint64 // what the program has left out; see apply.Applier.DroppedFromBackup
 }
 
 // newJumpWork returns the work that prepares a restored store's jump, or nil if no jump is due.
@@ -42,7 +42,7 @@ func (r *replica) newJumpWork(s raft.State) *jumpWork {
 // run executes the log, and writes the snapshot at the new index. After an error the replica must stop.
 func (w *jumpWork) run(a *apply.Applier, stored apply.Stored) (err error) {
 	defer panics.Recover(func() string { return "take the first snapshot of the restored group" }, &err)
-	w.dropped = a.Inspection().DroppedElements
+	w.dropped = a.DroppedFromBackup()
 	if err := w.reuseSnapshot(); err != nil || !w.snapshot.IsZero() {
 		return err
 	}
@@ -55,7 +55,7 @@ func (w *jumpWork) run(a *apply.Applier, stored apply.Stored) (err error) {
 	if batch.Retired != nil { // fail: as the only voter, this server cannot fetch a later snapshot
 		return batch.Retired
 	}
-	w.gaps = a.Gaps()
+	w.gaps, w.dropped = a.Gaps(), a.DroppedFromBackup()
 	image, err := a.CaptureAtJump(w.index, stored.Bootstrap.Membership)
 	if err != nil {
 		w.machineErr = err

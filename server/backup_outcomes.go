@@ -15,11 +15,14 @@ import (
 type backupDrops struct {
 	mu      sync.Mutex
 	dropped map[raft.GroupID]droppedData
+	// replayed has what a replay has left out, until its upload closes. Only this server knows that, and it may execute the
+	// rollback long after the operator's command has ended.
+	replayed map[raft.GroupID]droppedData
 }
 
 // droppedData is what the latest restore or rollback of a group has left out.
 type droppedData struct {
-	elements map[string]uint64 // by field
+	elements map[string]uint64 // by field; see apply.Applier.DroppedFromBackup
 	at       time.Time
 }
 
@@ -35,10 +38,15 @@ func (s *Server) restoreReports() (reports []string, source string) {
 func (o *backupDrops) describe() (reports []string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	maps.DeleteFunc(o.dropped, func(_ raft.GroupID, d droppedData) bool { return time.Since(d.at) > restore.ReportLifetime })
+	isOld := func(_ raft.GroupID, d droppedData) bool { return time.Since(d.at) > restore.ReportLifetime }
+	maps.DeleteFunc(o.dropped, isOld)
+	maps.DeleteFunc(o.replayed, isOld) // The replica may have stopped during the upload.
 	elements, groups := map[string]uint64{}, map[string][]raft.GroupID{}
-	for _, group := range slices.Sorted(maps.Keys(o.dropped)) {
-		for field, count := range o.dropped[group].elements {
+	latest := make(map[raft.GroupID]droppedData)
+	maps.Copy(latest, o.dropped)
+	maps.Copy(latest, o.replayed)
+	for _, group := range slices.Sorted(maps.Keys(latest)) {
+		for field, count := range latest[group].elements {
 			elements[field] += count
 			groups[field] = append(groups[field], group)
 		}
@@ -49,18 +57,29 @@ func (o *backupDrops) describe() (reports []string) {
 	return reports
 }
 
+// set replaces a group's entry in one of the two maps.
+func (o *backupDrops) set(in *map[raft.GroupID]droppedData, group raft.GroupID, elements map[string]uint64) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	delete(*in, group)
+	if len(elements) == 0 {
+		return
+	}
+	if *in == nil {
+		*in = make(map[raft.GroupID]droppedData)
+	}
+	(*in)[group] = droppedData{elements, time.Now()}
+}
+
+// reportReplayedData reports what the rollback of the open upload will lose. nil ends that report.
+func (r *replica) reportReplayedData(elements map[string]uint64) {
+	r.shared.drops.set(&r.shared.drops.replayed, r.group.ID, elements)
+}
+
 // reportDroppedData reports what a backup has lost, in place of the report about the group's previous backup.
 func (r *replica) reportDroppedData(elements map[string]uint64) {
-	o, group := &r.shared.drops, r.group.ID
-	o.mu.Lock()
-	delete(o.dropped, group)
-	if len(elements) > 0 {
-		if o.dropped == nil {
-			o.dropped = make(map[raft.GroupID]droppedData)
-		}
-		o.dropped[group] = droppedData{elements, time.Now()}
-	}
-	o.mu.Unlock()
+	group := r.group.ID
+	r.shared.drops.set(&r.shared.drops.dropped, group, elements)
 	for _, field := range slices.Sorted(maps.Keys(elements)) {
 		r.shared.logInfo(restore.ReportLogMessage, "report", restore.DescribeDroppedData(field, elements[field], []raft.GroupID{group}))
 	}

@@ -18,6 +18,7 @@ type rollbacks struct {
 	lastReported  raft.Index // the latest entry for which EventRollback was emitted
 	storedNext    raft.Index // the end of the log when the replica started
 	runningTrials int        // the number of trial restores and replays in the apply queue
+	replayedFor   uint64     // the upload for which this server reports what its replay has dropped, or 0
 	unused        bool       // a recovery has just created the group empty, and it has had no command or rollback
 }
 
@@ -51,6 +52,9 @@ func (b *rollbacks) admitStep(in *inputs) bool {
 	case err != nil, s.Op == wire.RollbackCheck:
 		result, err := apply.RollbackResult(uint64(r.commit), err)
 		r.answer(p.done, result, err)
+	case s.Op == wire.RollbackSchema:
+		result, err := wire.EncodeClientValue(r.applier.Program().Schema)
+		r.answer(p.done, result, err)
 	case s.Op == wire.RollbackBegin, s.Op < wire.RollbackTry && s.Upload == r.applier.OpenUpload():
 		return true
 	default:
@@ -83,6 +87,7 @@ func decodeRollbackStep(body []byte) (r apply.RollbackRequest, err error) {
 	switch {
 	case op == wire.RollbackCanReplay:
 		err = wire.DecodeClientValue(r.Step.Data, &r.Needs)
+	case op == wire.RollbackSchema:
 	case !first && r.Step.Upload == 0:
 		return r, fmt.Errorf("%w: set_back step %s requires an upload id", ErrMalformed, op)
 	case first || op == wire.RollbackTry:
@@ -208,6 +213,10 @@ func (b *rollbacks) checkBackupVersion(state wire.RollbackState) error {
 
 // reportFinished emits an event for a rollback that was executed since the last turn.
 func (b *rollbacks) reportFinished() {
+	if b.replayedFor != 0 && b.replayedFor != b.r.applier.OpenUpload() {
+		b.replayedFor = 0
+		defer b.r.reportReplayedData(nil) // The rollback's own report must come first, or a status could have neither.
+	}
 	if at := b.r.applier.LastRollback(); at > b.lastReported {
 		b.lastReported = at
 		if b.unused && b.r.isOnlyVoter() {
@@ -236,6 +245,7 @@ type rollbackJob struct {
 	request apply.RollbackRequest
 	done    Completion
 	gaps    apply.Gaps
+	dropped map[string]uint64
 }
 
 // Lane implements job.
@@ -245,7 +255,7 @@ func (j *rollbackJob) Lane() laneID { return queueApply }
 func (j *rollbackJob) Step() (done bool) {
 	j.err = j.applier.AnswerRollback(j.request, j.done)
 	if j.request.Step.Op == wire.RollbackReplay {
-		j.gaps = j.applier.ReplayGaps()
+		j.gaps, j.dropped = j.applier.ReplayGaps(), j.applier.DroppedByReplay()
 	}
 	return true
 }
@@ -266,5 +276,9 @@ func (b *rollbacks) finishJob(j *rollbackJob) {
 		b.r.failRead(j.err)
 	} else if b.r.stopErr == nil {
 		b.r.replay.reportBackup(j.gaps)
+		if len(j.dropped) > 0 {
+			b.replayedFor = j.request.Step.Upload
+			b.r.reportReplayedData(j.dropped)
+		}
 	}
 }

@@ -267,8 +267,8 @@ func TestRollbackIsRefusedWhileALearnerRunsAnOlderVersion(t *testing.T) {
 		require.NoError(t, err)
 		_, err = c.rollBack(taken, func() {})
 		require.ErrorContains(t, err, "server 2 has not reported that it supports set-back entries")
-		for op := range wire.RollbackRead + 2 {
-			if op == wire.RollbackCanReplay { // this step only asks one server a question
+		for op := range wire.RollbackSchema + 2 {
+			if op == wire.RollbackCanReplay || op == wire.RollbackSchema { // these steps only ask one server a question
 				continue
 			}
 			for upload := range uint64(2) {

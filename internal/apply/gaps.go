@@ -29,8 +29,8 @@ func (a *Applier) ReplayGaps() Gaps { return a.replay.gaps }
 
 // noteExecution records that the program's code runs under the active schema.
 func (a *Applier) noteExecution() {
-	if found := a.inspection.Load(); found != nil && len(found.Dropped) > 0 {
-		a.gaps.Dropped = found.Dropped
+	if found := a.inspection.Load(); found != nil && len(found.Dropped) > 0 && firstMissing(found.Dropped, a.gaps.Dropped) != "" {
+		a.gaps.Dropped = slices.Compact(slices.Sorted(slices.Values(slices.Concat(a.gaps.Dropped, found.Dropped))))
 	}
 	if a.lackedItem != "" {
 		a.gaps.LackedItem = a.lackedItem

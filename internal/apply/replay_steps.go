@@ -35,7 +35,7 @@ type replayFiles struct {
 	input       persistentlog.SnapshotWriter // writes the uploaded backup; non-nil only while the backup is being received
 	result      raft.SnapshotMeta
 	gaps        Gaps
-	dropped     map[string]uint64 // the elements of the backup's snapshot that result lacks, by field
+	dropped     map[string]uint64 // what result lacks; see DroppedFromBackup
 	description []byte            // the encoded wire.RollbackState of result; nil until the entries have been executed
 }
 
@@ -285,7 +285,7 @@ func (a *Applier) saveReplayResult(replayer *Applier, limit func(io.Writer) io.W
 	if rules := replayer.Rules(); rules.Finalized() {
 		state.Version = rules.PackedVersion()
 	}
-	a.replay.gaps, a.replay.dropped = replayer.Gaps(), replayer.Inspection().DroppedElements
+	a.replay.gaps, a.replay.dropped = replayer.Gaps(), replayer.DroppedFromBackup()
 	a.replay.description, err = wire.EncodeClientValue(state)
 	return err
 }

@@ -125,8 +125,8 @@ func (a *Applier) decodeAndFinishUpload(b raft.Block, i raft.Index, body []byte)
 		a.noteDroppedByRollback()
 		a.recordChanges.records = nil // Drop the pending changes: the restore has replaced their records.
 		a.sessions.restore(receipt)
+		a.upload.lastRollback.Store(uint64(i)) // Whoever sees that the upload has closed must also see why.
 		a.setUpload(wire.Upload{})
-		a.upload.lastRollback.Store(uint64(i))
 		if !from.Equal(to) {
 			return a.finishMigration(from, to)
 		}

@@ -19,16 +19,20 @@ const (
 const droppedDataPrefix = "a backup was restored without "
 
 // DescribeDroppedData tells the operator that the backups of some groups had data in a field that the program drops.
+// elements is zero if only their log entries may have had some.
 func DescribeDroppedData(field string, elements uint64, groups []raft.GroupID) string {
-	amount, where := fmt.Sprintf("%d elements", elements), "groups "+wire.NameGroups(groups)
-	if elements == 1 {
-		amount = "1 element"
+	use, where := fmt.Sprintf("had %d elements", elements), "groups "+wire.NameGroups(groups)
+	switch elements {
+	case 0:
+		use = "its log entries may have used"
+	case 1:
+		use = "had 1 element"
 	}
 	if len(groups) == 1 {
 		where = fmt.Sprintf("group %d", groups[0])
 	}
-	return fmt.Sprintf("%s%s, which had %s in %s, because the program has dropped that field; if you need the data, "+
-		"restore the backup with a release that still has the field", droppedDataPrefix, field, amount, where)
+	return fmt.Sprintf("%s%s, which %s in %s, because the program has dropped that field; if you need the data, "+
+		"restore the backup with a release that still has the field", droppedDataPrefix, field, use, where)
 }
 
 // DescribesDroppedData reports whether a server's report is a result of DescribeDroppedData.

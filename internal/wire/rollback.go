@@ -24,14 +24,17 @@ const (
 	RollbackStore     RollbackOp = 8  // Upload, Offset, Data: a part of the backup
 	RollbackReplay    RollbackOp = 9  // Upload; Offset: the size of the backup. The result is a RollbackState
 	RollbackRead      RollbackOp = 10 // Upload, Offset. The result is a part of the state that RollbackReplay produced
+
+	// RollbackSchema has no fields. The result is the schema of the server's program, as a list of items.
+	RollbackSchema RollbackOp = 11
 )
 
 // String returns the step's name.
 func (o RollbackOp) String() string {
-	if o < RollbackBegin || o > RollbackRead {
+	if o < RollbackBegin || o > RollbackSchema {
 		return fmt.Sprintf("step-%d", uint8(o))
 	}
-	return [...]string{"begin", "part", "finish", "cancel", "check", "try", "can-replay", "store", "replay", "read"}[o-1]
+	return [...]string{"begin", "part", "finish", "cancel", "check", "try", "can-replay", "store", "replay", "read", "schema"}[o-1]
 }
 
 const (
@@ -70,7 +73,7 @@ func DecodeRollback(b []byte) (Rollback, error) {
 	c := cursor{b: b}
 	c.array(5)
 	s := Rollback{Op: RollbackOp(c.byte()), Upload: c.uint(), Offset: c.uint(), Hash: c.uint(), Data: c.bin()}
-	if s.Op < RollbackBegin || s.Op > RollbackRead {
+	if s.Op < RollbackBegin || s.Op > RollbackSchema {
 		c.fail("unknown step")
 	}
 	if err := c.finish("set-back step"); err != nil {

@@ -130,6 +130,10 @@ def release_without_dict(version: int) -> Any:
         def __init__(self) -> None:
             self.email_table: oarlock.Table[str, str] = oarlock.Table()
 
+        @oarlock.command
+        def add(self, name: str) -> None:
+            self.email_table[name] = "mail"
+
         @oarlock.query
         def count(self) -> int:
             return len(self.email_table)
@@ -138,7 +142,7 @@ def release_without_dict(version: int) -> Any:
 
 
 class OneServer:
-    """A cluster of one server, with a backup from the middle of a move."""
+    """A cluster of one server, with backups from the beginning and the middle of a move."""
 
     def __init__(self, folder: Path) -> None:
         self.folder, self.config = folder, oarlock.Config.generate(1, folder / "data", free_ports(1))
@@ -147,6 +151,7 @@ class OneServer:
         with self.serve(release()) as accounts:
             for name in "abcd":
                 accounts.add(name)
+            self.run("backup", "history.backup", "--history").check_returncode()
             accounts.move("a")
             oarlock.node_of(accounts).backup(folder / "during.backup", TIMEOUT)
             for name in "bcd":
@@ -196,3 +201,18 @@ def test_a_version_that_ends_a_move_makes_the_next_release_refuse_earlier_backup
         wait_until(lambda: cluster.run("member", "wait").returncode == 0)
         assert accounts.count() == 4
         assert "restored without" not in cluster.run("status").stderr
+
+
+def test_a_rollback_and_its_dry_run_name_a_dict_that_only_the_log_entries_have_filled(tmp_path: Path) -> None:
+    cluster = OneServer(tmp_path)
+    with cluster.serve(release_without_dict(version=1)) as accounts:
+        wait_until(lambda: cluster.run("member", "wait").returncode == 0)
+        for backup in ("history.backup", "during.backup"):
+            dry_run = cluster.run("rollback", backup, "--dry-run")
+            assert dry_run.returncode == 0
+            assert dry_run.stderr.count("which the program has dropped") == 1
+            assert "has the field state.emails," in dry_run.stderr
+        note = "a backup was restored without Accounts.emails, which its log entries may have used in group 1"
+        assert note in cluster.roll_back("history.backup").stderr
+        assert note in cluster.run("member", "wait").stderr
+        assert accounts.count() == 4

@@ -57,6 +57,8 @@ type Rolling struct {
 	LowersLevel bool
 	// Notice, if not nil, receives messages for the operator before Confirm is called.
 	Notice func(message string)
+	// NamesDroppedFields makes Notice receive the fields that the backup has and the program has dropped.
+	NamesDroppedFields bool
 }
 
 func (r *Rolling) notify(format string, args ...any) {
@@ -144,6 +146,11 @@ func (r *Rolling) toParts(ctx context.Context, parts *backup.Parts, path string)
 		}
 		if len(steps) > 1 { // Release the state now and prepare it again later, to keep only one scratch file.
 			s.release()
+		}
+	}
+	if r.NamesDroppedFields {
+		if err := r.warnOfDroppedFields(ctx, steps); err != nil {
+			return 0, fmt.Errorf("%s: %w", path, err)
 		}
 	}
 	if err = r.createSet(ctx, plan.create, true); err == nil && r.Confirm != nil {
