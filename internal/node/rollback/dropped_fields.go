@@ -2,6 +2,7 @@ package rollback
 
 import (
 	"context"
+	"fmt"
 	"maps"
 	"regexp"
 	"slices"
@@ -69,7 +70,7 @@ func hasItems(schemas [][]string) bool {
 
 func nameGroups(groups []raft.GroupID) string {
 	if len(groups) == 1 {
-		return "group " + wire.NameGroups(groups)
+		return fmt.Sprintf("group %d", groups[0])
 	}
 	return "groups " + wire.NameGroups(slices.Sorted(slices.Values(groups)))
 }
