@@ -247,8 +247,8 @@ class Caller:
         data = as_bytes(command, "a command")
         if session:
             options = _abi.ProposeOptions(timeout=max(0, to_nanoseconds(timeout)), **session)
-        else:  # Announce more commands if other threads are about to wake up, because they will probably propose too.
-            options = _propose_options(timeout, bool(_crowd.ready) and _crowd.this_thread.may_join)
+        else:  # Announce more commands if other threads have yet to take their results, because they will probably propose too.
+            options = _propose_options(timeout, bool(_crowd.outcomes) and _crowd.this_thread.may_join)
         f = self._functions
         return self._call(f.propose, f.propose_start, f.propose_queued, options, data, timeout, index)
 

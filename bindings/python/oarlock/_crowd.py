@@ -19,7 +19,9 @@ CALLERS_MIN = 24  # With fewer threads, the additional hop costs more than it sa
 AWAKE_MAX = 4  # With only one, each thread would wait 5 ms for the GIL if another thread is computing.
 
 callers: set[int] = set()  # The ids of the threads that are in a blocking call.
-ready: deque[Any] = deque()  # The locks of the threads that have an outcome and are still asleep.
+# The outcomes that no thread has taken yet, by tag. Their threads are asleep, or are awake and wait for the GIL.
+# While there is one, proposals are held back for a larger batch. So none may ever be left behind.
+outcomes: dict[int, Any] = {}
 
 
 class _Thread(threading.local):
@@ -38,8 +40,8 @@ class Crowd:
     def __init__(self) -> None:
         self._queue = _abi.call_for_handle(_abi.library().queue_new)
         self._tags = itertools.count(1)
-        self._locks: dict[int, Any] = {}  # The keys of both tables are tags.
-        self._outcomes: dict[int, Any] = {}
+        self._locks: dict[int, Any] = {}  # That of each thread that is still asleep, by tag.
+        self._ready: deque[int] = deque()  # The tags of the outcomes whose threads nobody has woken yet.
         self._thread = threading.Thread(target=self._run, name="oarlock calls", daemon=True)
         self._thread.start()
         _lifecycle.register(self, last=True)
@@ -48,15 +50,16 @@ class Crowd:
         """Like ``_abi.start_and_wait``, for one of the _queued functions."""
         tag, lock = next(self._tags), threading.Lock()
         lock.acquire()
-        self._locks[tag] = lock
-        if status := function(*arguments, self._queue, tag):
-            del self._locks[tag]
-            _abi.check(status)
         try:
+            self._locks[tag] = lock
+            if status := function(*arguments, self._queue, tag):
+                _abi.check(status)
             lock.acquire()
-        finally:
+            _, result, log_index = outcomes.pop(tag)
             self._wake_one()
-        _, result, log_index = self._outcomes.pop(tag)
+        except BaseException:
+            self._abandon(tag)
+            raise
         if isinstance(result, Error):
             try:
                 raise result
@@ -66,12 +69,23 @@ class Crowd:
             index.value = log_index
         return bytes(result)
 
+    def _abandon(self, tag: int) -> None:
+        """Follows an exception at any point of a call. If the outcome has yet to arrive, ``_wake_one`` will discard it."""
+        self._locks.pop(tag, None)
+        outcomes.pop(tag, None)
+        self._wake_one()  # It may have been this thread's turn.
+        _abi.library().queue_cancel(self._queue, tag)  # A query might otherwise wait on its server forever.
+
     def _wake_one(self) -> None:
-        try:
-            lock = ready.popleft()
-        except IndexError:
-            return  # No thread is left to wake.
-        lock.release()
+        while True:
+            try:
+                tag = self._ready.popleft()
+            except IndexError:
+                return  # No thread is left to wake.
+            if (lock := self._locks.pop(tag, None)) is not None:
+                lock.release()
+                return
+            outcomes.pop(tag, None)  # Its thread has abandoned the call, and would not wake the next.
 
     def _run(self) -> None:
         completions = CompletionReader(self._queue)
@@ -80,13 +94,13 @@ class Crowd:
                 batch = completions.wait()
             except Closed:
                 return
-            self._outcomes.update({completion[0]: completion for completion in batch})
-            locks = [self._locks.pop(tag) for tag, _, _ in batch]
+            tags = [completion[0] for completion in batch]
+            outcomes.update(zip(tags, batch))
             del batch
-            ready.extend(locks)
+            self._ready.extend(tags)
             # Wake threads only if no earlier one is waiting to wake up. That one would wake the next.
-            if len(ready) <= len(locks):
-                for _ in range(min(AWAKE_MAX, len(locks))):
+            if len(self._ready) <= len(tags):
+                for _ in range(min(AWAKE_MAX, len(tags))):
                     self._wake_one()
 
     def close_at_exit(self) -> None:

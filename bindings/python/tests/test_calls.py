@@ -262,7 +262,7 @@ def test_threads_in_a_crowd_get_their_own_results_and_errors(serve, monkeypatch,
         finally:
             caller.close()
         assert [thread.result(TIMEOUT) for thread in threads] == [None] * 40
-    assert not _crowd.ready and not _crowd.crowd()._outcomes
+    assert not _crowd.outcomes and not _crowd.crowd()._ready
 
 
 def test_a_thread_joins_the_crowd_after_its_first_call_unless_it_is_the_main_thread(serve):
