@@ -7,6 +7,7 @@ The variants of a row take turns, and the ratio is the median of those of the tu
 
 import functools
 import io
+import itertools
 import os
 import random
 import statistics
@@ -78,6 +79,14 @@ def shop_with(container: Any, indexes: Any = None, **options: Any) -> Any:
                 if not any(self.orders.range(by="due", prefix=(order.due,))):
                     self.orders[order.cents] = order
 
+        @oarlock.command
+        def claim(self, due: int, count: int) -> int:
+            return self.cents_from(due, count)
+
+        @oarlock.query
+        def cents_from(self, due: int, count: int) -> int:
+            return sum(order.cents for _, order in itertools.islice(self.orders.range(by="due", start=due), count))
+
     return Shop
 
 
@@ -138,6 +147,33 @@ def restores(replica: oarlock.Replica) -> Work:
     return lambda: seconds_of(oarlock.Replica(replica.model.kind).restore, io.BytesIO(snapshot.getvalue()))
 
 
+def loops(replica: oarlock.Replica, name: str, count: int) -> Work:
+    def calls() -> list[tuple[int, int]]:
+        return [(rng.randrange(1_000_003), count) for _ in range(WRITES // count)]
+
+    def queries() -> float:
+        requests = [replica.model.methods[name].encode_call(arguments, {}) for arguments in calls()]
+        return seconds_of(lambda: list(map(replica.query, requests))) / len(requests)
+
+    return queries if name == "cents_from" else lambda: execute(replica, name, calls())
+
+
+def indexed_shop(rows: int) -> oarlock.Replica:
+    return filled(shop_with(oarlock.Table, ["customer", "due"]), rows)
+
+
+# The last release runs these too. Each takes the number of rows.
+RELEASED_WORK: dict[str, Callable[[int], Work]] = {
+    "a write to a Table": lambda rows: writes(filled(shop_with(oarlock.Table), rows), "postpone", rows),
+    "a write to a dict": lambda rows: writes(filled(shop_with(dict), rows), "postpone", rows),
+    "a write to an indexed field": lambda rows: writes(indexed_shop(rows), "postpone", rows),
+    "a command that finds one row by an index": lambda rows: loops(indexed_shop(rows), "claim", 1),
+    "a command that loops over 100 rows": lambda rows: loops(indexed_shop(rows), "claim", 100),
+    "a query that finds one row by an index": lambda rows: loops(indexed_shop(rows), "cents_from", 1),
+    "a restore with indexes": lambda rows: restores(indexed_shop(rows // 20)),
+}
+
+
 def compare(title: str, aim: str, *variants: Work, turns: int = TURNS) -> None:
     work, base = variants
     pairs = [(work(), base()) for _ in range(turns)]
@@ -172,8 +208,8 @@ def compare_with_the_release(rows: int) -> None:
     release, commit = (ROOT / "internal/compat/releases.txt").read_text().splitlines()[-1].split()
     archive = subprocess.run(["git", "archive", "--format=zip", commit, "oarlock"], cwd=ROOT / "bindings/python", stdout=subprocess.PIPE, check=True)
 
-    def start(package: Any, container: str) -> "subprocess.Popen[str]":
-        command, environment = [sys.executable, __file__, str(rows), container], {**os.environ, "PYTHONPATH": str(package)}
+    def start(package: Any, name: str) -> "subprocess.Popen[str]":
+        command, environment = [sys.executable, __file__, str(rows), name], {**os.environ, "PYTHONPATH": str(package)}
         return subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 
     def turn(worker: Any) -> float:
@@ -182,16 +218,16 @@ def compare_with_the_release(rows: int) -> None:
 
     with tempfile.TemporaryDirectory() as directory:
         zipfile.ZipFile(io.BytesIO(archive.stdout)).extractall(directory)
-        for container in ("Table", "dict"):
-            with start(directory, container) as old, start(ROOT / "bindings/python", container) as new:
-                title = f"a write to a {container} with {release} ÷ this package, without any of this"
+        for name in RELEASED_WORK:
+            with start(directory, name) as old, start(ROOT / "bindings/python", name) as new:
+                title = f"{name} with {release} ÷ this package"
                 compare(title, "at least 0.95", functools.partial(turn, old), functools.partial(turn, new), turns=5 * TURNS)
 
 
 def main() -> None:
     rows = int(sys.argv[1]) if sys.argv[1:] else 100_000
     if sys.argv[2:]:
-        work = writes(filled(shop_with(dict if sys.argv[2] == "dict" else oarlock.Table), rows), "postpone", rows)
+        work = RELEASED_WORK[sys.argv[2]](rows)
         for _ in sys.stdin:
             print(work(), flush=True)
         return

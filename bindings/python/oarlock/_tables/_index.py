@@ -5,7 +5,6 @@ An entry is the indexed values, the row's key, and the length of that key. As in
 
 from __future__ import annotations
 
-import datetime
 import enum
 import operator
 from bisect import bisect_left
@@ -15,7 +14,7 @@ from typing import Any
 from .._ranges import Names, Place, is_ordered_enum, python_rank
 from .._values._types import Type
 from ._declarations import Declaration
-from ._index_order import BOTH_TIMES, MISSING_VALUES, value_writer
+from ._index_order import value_writer
 from ._keys import key_codec
 from ._records import MARK, Records, escaped
 from ._row_codec import Shape
@@ -60,9 +59,9 @@ class Index:
         self.names = names
         types = [field.type for field in declared.indexed_fields(names)]
         active = [frozenset(name for name in t.members if shape.has(t, f"member={name}")) for t in types]
-        # For each field, the kinds of values that entries or bounds have ever had. Most indexes thus need no further check.
-        self._kinds: list[set[int]] = [set() for _ in types]
-        writers = [value_writer(t.cls, t.where, members, kinds) for t, members, kinds in zip(types, active, self._kinds)]
+        # The kinds of values that entries or bounds have ever had. Most indexes thus need no further check.
+        self.kinds: set[int] = set()
+        writers = [value_writer(t.cls, t.where, members, self.kinds) for t, members in zip(types, active)]
         self._writers = [*writers, key_codec(declared.key, for_bounds=True).write]
         self._write_values = self.write_bound if len(names) > 1 else writers[0]
         self.values_of = operator.attrgetter(*names)
@@ -71,21 +70,12 @@ class Index:
         own = {path: default.data for path, default in declared.defaults.items()}
         self.basis = [(shape.columns.get(t.path, own.get(t.path)), _has_aliases(t) and members) for t, members in zip(types, active)]
         self._has_enum = any(t.members for t in types)
-        self.time_positions = [position for position, t in enumerate(types) if t.cls is datetime.datetime]
         self.reordered_enums = [position for position, t in enumerate(types) if _has_other_order(t.cls, writers[position])]
 
     def take_entries(self, other: Index) -> None:
         """Shares the entries of an index with the same basis."""
         self.entries = other.entries
-        for own, others in zip(self._kinds, other._kinds):
-            own.update(others)
-
-    def mixed_times(self) -> list[int]:
-        """Returns the positions that have had times with and without a zone."""
-        return [position for position in self.time_positions if self._kinds[position] >= BOTH_TIMES]
-
-    def has_had_missing_values(self) -> bool:
-        return not all(map(MISSING_VALUES.isdisjoint, self._kinds))
+        self.kinds.update(other.kinds)
 
     def place_of(self, row: Any) -> Place:
         """Returns the indexed values, without the key."""

@@ -10,7 +10,7 @@ from typing import Optional
 from .._range_warnings import Cause, RangeWarnings
 from .._ranges import Place
 from ._index import Index, stored_in
-from ._index_order import AWARE_TIME, NAIVE_TIME, NO_VALUE, enum_end
+from ._index_order import AWARE_TIME, BOTH_TIMES, NAIVE_TIME, NO_VALUE, enum_end
 from ._records import Bounds, escaped, narrowed
 
 Move = tuple[bytes, int]  # An entry that a row has left, and the number of the loop that had moved it there, or 0.
@@ -22,15 +22,15 @@ def is_within(entry: bytes, bounds: Bounds) -> bool:
 
 def check_zones(index: Index, place: Place, warnings: RangeWarnings) -> None:
     """Warns if a row has the other kind of time than a place or a bound, and equals it in all parts before that."""
-    for position in index.mixed_times():
-        if position < len(place) and isinstance(time := place[position], datetime.datetime):
+    for position, time in enumerate(place[: len(index.names)]):
+        if isinstance(time, datetime.datetime):
             others = escaped(index.write_bound(place[:position])) + (AWARE_TIME if time.utcoffset() is None else NAIVE_TIME)
             if any(index.entries.scan(*narrowed((b"", None), others))):
                 warnings.report_mixed_zones(index.names, position)
 
 
 def needs_zone_check(index: Index, warnings: RangeWarnings) -> bool:
-    return bool(index.mixed_times()) and not warnings.has_reported(index.names, Cause.ZONES)
+    return index.kinds >= BOTH_TIMES and not warnings.has_reported(index.names, Cause.ZONES)
 
 
 def entries_of_each_member(index: Index, head: Place, prefix: Place) -> Iterator[bytes]:

@@ -22,9 +22,10 @@ EARLIER_NAMES = "int, float, bool, str, bytes, UUID, date, datetime or an enum"
 
 NO_VALUE, NAIVE_TIME, AWARE_TIME = b"\1", b"\0\0", b"\0\1"  # The bytes of such a value begin with these.
 
-# The kind of a time, a float or a Decimal is the byte after the first.
-_NAN, _NONE = b"\2", -1
-BOTH_TIMES, MISSING_VALUES = frozenset({NAIVE_TIME[1], AWARE_TIME[1]}), frozenset({_NAN[0], _NONE})
+_NAN = b"\2"
+
+# The kinds of values that can cause a warning. That of a time is its second byte, and the last one is None or NaN.
+BOTH_TIMES, MISSING = frozenset({NAIVE_TIME[1], AWARE_TIME[1]}), -1
 
 _write_int, _write_str = PARTS[int].write, PARTS[str].write
 _pack_double = struct.Struct(">Bd").pack
@@ -106,18 +107,20 @@ def value_writer(cls: type, where: str, active: Container[str], kinds: set[int])
         return names.get(id(value)) or _write_str(stored_name(value, active))
 
     write = _WRITERS.get(cls, write_member)
-    has_kinds = cls in (datetime.datetime, float, decimal.Decimal)
+    is_time, has_nan = cls is datetime.datetime, cls in (float, decimal.Decimal)
 
     def write_value(value: Any) -> bytes:
         if value is None:
-            kinds.add(_NONE)
+            kinds.add(MISSING)
             return NO_VALUE
         try:
             data = write(value)
         except (TypeError, OverflowError):
             raise TypeError(f"an index has {type(value).__name__} for {where}, where {cls.__name__} is needed") from None
-        if has_kinds:
+        if is_time:
             kinds.add(data[0])
+        elif has_nan and data == _NAN:
+            kinds.add(MISSING)
         return b"\0" + data
 
     return write_value

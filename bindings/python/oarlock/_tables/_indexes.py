@@ -18,6 +18,7 @@ from .._ranges import Names, Place, Span, listed
 from ._declarations import Declaration
 from ._index import Index, stored_in
 from ._index_checks import LeftPlaces, Move, check_zones, entries_of_each_member, is_within, needs_zone_check
+from ._index_order import BOTH_TIMES
 from ._keys import key_codec
 from ._records import MARK, Bounds, Records, unescaped
 from ._row_codec import Shape
@@ -75,8 +76,7 @@ class Indexes:
         self.used: Optional[UsedRows] = None  # It exists while an index is open.
         self.is_in_use = bool(declared.indexes)
         self.advice: set[str] = set()  # The texts for the server's status.
-        self._warnings = _Warnings(declared.where, warn, self.advice)
-        self._with_times: list[Index] = []  # The declared indexes that have a datetime.
+        self.warnings = _Warnings(declared.where, warn, self.advice)
 
     def use(self, shape: Shape, records: Records, check_stop: CheckStop) -> None:
         """Follows a restore or an activation. The latter normally changes no value, and then reads no row. After an exception,
@@ -94,7 +94,6 @@ class Indexes:
 
     def _adopt(self, shape: Shape, records: Records, indexes: dict[Names, Index]) -> None:
         self._shape, self._records, self._indexes = shape, records, indexes
-        self._with_times = [index for index in indexes.values() if index.time_positions]
 
     def saved(self) -> Callable[[], None]:
         """Returns a function that undoes a ``use`` with other records, and reads no row."""
@@ -120,7 +119,7 @@ class Indexes:
                 runs.append(sorted(entries))
         for index, runs in zip(indexes, found):
             index.load(runs, check_stop)
-            if needs_zone_check(index, self._warnings):
+            if needs_zone_check(index, self.warnings):
                 pages_in_turn = itertools.chain.from_iterable(self._steps(records, check_stop))
                 self._check_rows(index, (row for page in pages_in_turn for _, row in self._rows_in(page)))
 
@@ -166,13 +165,13 @@ class Indexes:
         """Returns the records for a loop outside a command."""
         if self._indexes.get(span.by) is index:
             entries = index.entries.scan(*bounds, span.reverse)
-            if index.time_positions or index.reordered_enums:
+            if index.kinds >= BOTH_TIMES or index.reordered_enums:
                 self._check_bounds(span, index, {})
         else:
             start, stop = bounds
             scanned = (self._entry_of_record(index, record) for record in self._records.scan(b"", None))
             entries = iter(sorted((entry for entry in scanned if start <= entry and (stop is None or entry < stop)), reverse=span.reverse))
-            if needs_zone_check(index, self._warnings) or self._enums_to_check(span, index):
+            if needs_zone_check(index, self.warnings) or self._enums_to_check(span, index):
                 whole = copy.copy(index)  # The index may be open in a command on another thread.
                 whole.entries = Records(bytes, has_sum=False)
                 self._build([whole], self._records, never_stop)
@@ -193,11 +192,11 @@ class Indexes:
             new = opened.placed[stored] = self._entry_of_object(index, stored, kept[stored]) if stored in kept else b""
             if new != old:
                 index.move(old, new)
-                if old and new and not self._warnings.has_reported(span.by, Cause.MOVED_ROWS):
+                if old and new and not self.warnings.has_reported(span.by, Cause.MOVED_ROWS):
                     opened.moves.append((old, opened.moved.get(stored, 0)))
                 opened.moved[stored] = loop
-        if index.time_positions or index.reordered_enums:
-            if needs_zone_check(index, self._warnings):
+        if index.kinds >= BOTH_TIMES or index.reordered_enums:
+            if needs_zone_check(index, self.warnings):
                 self._check_rows(index, (kept[stored][0] for stored in opened.pending if stored in kept))
             self._check_bounds(span, index, kept)
         opened.pending.clear()
@@ -209,7 +208,7 @@ class Indexes:
             self._build([index], self._records, never_stop)
             opened.placed = {stored: self._entry_of_record(index, self._records.get(stored)) for stored in self.written}
         earlier = () if self.used is None else self.used.marked
-        self.used = UsedRows((name for each in self._open for name in each), [*earlier, *kept], self._warnings.report_held_rows)
+        self.used = UsedRows((name for each in self._open for name in each), [*earlier, *kept], self.warnings.report_held_rows)
         self.is_in_use = True
         return opened
 
@@ -247,30 +246,30 @@ class Indexes:
 
     def _check_skipped(self, index: Index, stored: bytes, bounds: Bounds, kept: Kept, is_new: bool) -> None:
         if stored in kept and not is_new and is_within(self._entry_of_object(index, stored, kept[stored]), bounds):
-            self._warnings.report_skipped_row(index.names)
+            self.warnings.report_skipped_row(index.names)
 
     def _check_rows(self, index: Index, rows: Iterable[Any]) -> None:
         """Warns if the time in one of these rows meets one of the other kind."""
         for row in rows:
             with contextlib.suppress(*MISFIT_ERRORS):
-                check_zones(index, index.place_of(row), self._warnings)
-            if self._warnings.has_reported(index.names, Cause.ZONES):
+                check_zones(index, index.place_of(row), self.warnings)
+            if self.warnings.has_reported(index.names, Cause.ZONES):
                 return
 
     def _enums_to_check(self, span: Span, index: Index) -> list[Place]:
         """Returns the parts of the bounds that precede an enum whose order may matter."""
         has_bounds = span.start is not None or span.stop is not None
-        if not (has_bounds and index.reordered_enums) or self._warnings.has_reported(span.by, Cause.ENUM_ORDER):
+        if not (has_bounds and index.reordered_enums) or self.warnings.has_reported(span.by, Cause.ENUM_ORDER):
             return []
         return [bound[:position] for bound, position in ordered_enums(span) if position in index.reordered_enums]
 
     def _check_bounds(self, span: Span, index: Index, kept: Kept) -> None:
-        if needs_zone_check(index, self._warnings):
+        if needs_zone_check(index, self.warnings):
             for bound in filter(None, (span.start, span.stop)):
-                check_zones(index, bound, self._warnings)
+                check_zones(index, bound, self.warnings)
         for head in self._enums_to_check(span, index):
             places = (self._place_at(index, entry, kept) for entry in entries_of_each_member(index, head, span.prefix))
-            self._warnings.check_enums(span, filter(None, places), index.write_bound)
+            self.warnings.check_enums(span, filter(None, places), index.write_bound)
 
     def _place_at(self, index: Index, entry: bytes, kept: Kept) -> Optional[Place]:
         stored = stored_in(entry)
@@ -281,10 +280,6 @@ class Indexes:
         else:
             return None  # Another thread has deleted it.
         return (*index.place_of(row), key_codec(self._declared.key).read(unescaped(stored), 0)[0])
-
-    def watch(self, span: Span, index: Index, rows: Iterator[tuple[Any, Any]]) -> Iterator[tuple[Any, Any]]:
-        """Returns the rows of a loop with a start or a stop."""
-        return self._warnings.watch_missing_values(span, rows) if index.has_had_missing_values() else rows
 
     # ---- Writing ----
 
@@ -304,8 +299,8 @@ class Indexes:
         for names, each in opened.items():
             for stored, entry in each.placed.items() if names in self._indexes else ():
                 each.index.move(entry, self._entry_of_record(each.index, self._records.get(stored)))
-        for index in self._with_times:
-            if needs_zone_check(index, self._warnings):  # Only now, because one command may give all rows a zone.
+        for index in self._indexes.values() if written else ():
+            if needs_zone_check(index, self.warnings):  # Only now, because one command may give all rows a zone.
                 self._check_rows(index, (self._decode(record, stored) for stored in written if (record := self._records.get(stored))))
 
     def clear(self) -> list[Records]:
