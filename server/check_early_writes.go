@@ -338,13 +338,13 @@ const earlyWriteAdvice = "start the previous program on every server, which then
 	"the loss instead, force all replicas to be equal, and run `oarlock verify --dismiss`"
 
 var (
-	errEarlyWriteOfTimer = errors.New("this program has refused the work of a timer because it writes to a table that is not active " +
-		"yet, and no caller can repeat that work; " + earlyWriteAdvice)
-	errEarlyWriteDiffers = errors.New("this program has refused commands because they write to a table that is not active yet, " +
-		"and another server has completed them, so this server lacks acknowledged writes; " + earlyWriteAdvice)
-	errEarlyWriteUnproven = errors.New("this program has refused old commands of the log because they write to a table that is not " +
-		"active yet; the previous program may have completed them, and neither a stored hash nor another server shows that it has " +
-		"not; " + earlyWriteAdvice)
+	errEarlyWriteOfTimer = errors.New("this program has refused the work of a timer because it writes " + wire.EarlyWriteCause +
+		", and no caller can repeat that work; " + earlyWriteAdvice)
+	errEarlyWriteDiffers = errors.New("this program has refused commands because they write " + wire.EarlyWriteCause +
+		", and another server has completed them, so this server lacks acknowledged writes; " + earlyWriteAdvice)
+	errEarlyWriteUnproven = errors.New("this program has refused old commands of the log because they write " +
+		wire.EarlyWriteCause + "; the previous program may have completed them, and neither a stored hash nor another server " +
+		"shows that it has not; " + earlyWriteAdvice)
 	errEarlyWriteOfPeers = errors.New("other servers have refused commands because they write to a table that is not active yet, " +
 		"so this quarantined server may have the only right state; " + earlyWriteAdvice)
 	errEarlyWriteLost = errors.New("a program has refused commands because they wrote to a table that was not active yet, and the " +

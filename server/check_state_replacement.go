@@ -84,9 +84,7 @@ func (s *stateReplacement) checkReplaceable(force bool) error {
 	case compare.SameState(own, source):
 		return fmt.Errorf("%w: server %d had the same state as the leader at the latest check", ErrRejected, r.checks.self.Server)
 	case compare.LacksWritesOf(source, own, last.reports):
-		return fmt.Errorf("%w: at the latest check, the leader, server %d, had refused writes to a table that is not active yet, and "+
-			"server %d had completed them, so the replacement would lose them: start the previous program on every server, and run "+
-			"`oarlock verify`; force the replacement only to accept that loss", ErrRejected, r.leader, r.checks.self.Server)
+		return wire.LosesWritesError(r.leader, r.checks.self.Server)
 	case !compare.IsMajority(last.membership, last.reports, func(one *wire.CheckReport) bool { return compare.SameState(one, source) }):
 		var missing []raft.ServerID
 		for _, v := range slices.Concat(last.membership.Voters, last.membership.Outgoing) {

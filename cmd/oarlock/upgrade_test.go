@@ -29,6 +29,7 @@ const (
 	release030 = "0.3.0"
 	release050 = "0.5.0"
 	release080 = "0.8.0"
+	release090 = "0.9.0"
 )
 
 // releaseBuilds maps a version, or the path of its library, to the function that builds it, at most once for all tests.

@@ -70,11 +70,11 @@ func withOutcome(s *remote.Stream, err error) error {
 
 // callServer sends an admin request to one server, and never repeats a request that may have been executed. A second
 // ReplaceState would overwrite the saved copy of the old state with the new state.
-func (a *Admin) callServer(ctx context.Context, id raft.ServerID, request wire.ClientRequest, result any) error {
+func (a *Admin) callServer(ctx context.Context, survey []remote.Answer, id raft.ServerID, request wire.ClientRequest, result any) error {
 	server := &remote.Stream{Dialer: a.Servers().Dialer}
 	defer server.Close()
 	var err error
-	if server.Address, err = remote.FindServer(a.Servers().Survey(ctx), id); err == nil {
+	if server.Address, err = remote.FindServer(survey, id); err == nil {
 		err = a.callRepeatedly(ctx, server, request, result)
 	}
 	return withOutcome(server, err)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"path/filepath"
+	"strings"
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/remote"
@@ -100,7 +101,8 @@ func (a *Admin) downloadState(ctx context.Context, servers []remote.Answer, id r
 // ReleaseQuarantine implements client.Client.ReleaseQuarantine.
 func (a *Admin) ReleaseQuarantine(ctx context.Context, server raft.ServerID) error {
 	var done bool
-	if err := a.callServer(ctx, server, wire.ClientRequest{Method: wire.MethodReleaseQuarantine, Group: a.Servers().ID}, &done); err != nil {
+	request := wire.ClientRequest{Method: wire.MethodReleaseQuarantine, Group: a.Servers().ID}
+	if err := a.callServer(ctx, a.Servers().Survey(ctx), server, request, &done); err != nil {
 		return fmt.Errorf("releasing server %d from quarantine: %w", server, err)
 	}
 	return nil
@@ -109,8 +111,33 @@ func (a *Admin) ReleaseQuarantine(ctx context.Context, server raft.ServerID) err
 // ReplaceState implements client.Client.ReplaceState.
 func (a *Admin) ReplaceState(ctx context.Context, server raft.ServerID, force bool) (done wire.Replacement, err error) {
 	request := wire.ClientRequest{Method: wire.MethodReplaceState, Group: a.Servers().ID, Force: force}
-	if err := a.callServer(ctx, server, request, &done); err != nil {
+	survey := a.Servers().Survey(ctx)
+	if !force {
+		err = guardOlderServer(survey, server)
+	}
+	if err == nil {
+		err = a.callServer(ctx, survey, server, request, &done)
+	}
+	if err != nil {
 		return done, fmt.Errorf("replacing the state of server %d: %w", server, err)
 	}
 	return done, nil
+}
+
+// guardOlderServer refuses what a server of 0.9.0 or earlier would accept: the state of a leader that has refused early
+// writes (design/tables.md#early-writes). The server with the previous program often has the previous release of oarlock too.
+func guardOlderServer(survey []remote.Answer, target raft.ServerID) error {
+	replicas := make(map[raft.ServerID]remote.GroupStatus)
+	for i := range survey {
+		if survey[i].Err == nil {
+			replicas[survey[i].Server] = survey[i].Replica()
+		}
+	}
+	hasRefused := func(id raft.ServerID) bool { return strings.Contains(replicas[id].Checks.ReplayDiffers, wire.EarlyWriteCause) }
+	leader := replicas[target].Leader
+	hasOwnGuard := replicas[target].Upgrade.Atomic != "" // Both came with 0.10.0.
+	if hasOwnGuard || !hasRefused(leader) || hasRefused(target) {
+		return nil
+	}
+	return wire.LosesWritesError(leader, target)
 }
