@@ -170,7 +170,7 @@ RELEASED_WORK: dict[str, Callable[[int], Work]] = {
     "a command that finds one row by an index": lambda rows: loops(indexed_shop(rows), "claim", 1),
     "a command that loops over 100 rows": lambda rows: loops(indexed_shop(rows), "claim", 100),
     "a query that finds one row by an index": lambda rows: loops(indexed_shop(rows), "cents_from", 1),
-    "a restore with indexes": lambda rows: restores(indexed_shop(rows // 20)),
+    "a restore of a twentieth of the rows, with indexes": lambda rows: restores(indexed_shop(rows // 20)),
 }
 
 
