@@ -44,6 +44,7 @@ const (
 	DifferenceState   = wire.DifferenceState
 	DifferenceResults = wire.DifferenceResults
 	DifferenceRestore = wire.DifferenceRestore
+	DifferenceHidden  = wire.DifferenceHidden
 )
 
 // Check compares the group's replicas now, however long hashing their states takes. It waits up to 15 s for a leader.

@@ -64,6 +64,9 @@ const (
 	DifferenceResults = wire.DifferenceResults
 	// DifferenceRestore means that a restored snapshot had a different state hash from the state of which it was taken.
 	DifferenceRestore = wire.DifferenceRestore
+	// DifferenceHidden means that replicas of one build have different data behind the pointers of a Go type that encodes
+	// itself. It quarantines no replica.
+	DifferenceHidden = wire.DifferenceHidden
 )
 
 // ErrQuarantined means that the replica's state differs from that of the majority, so it serves nothing. Use another

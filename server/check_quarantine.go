@@ -113,7 +113,7 @@ func (q *quarantine) changeFindings(change func(*compare.Findings)) {
 	if !changed {
 		return
 	}
-	for _, kind := range []DifferenceKind{DifferenceState, DifferenceResults, DifferenceRestore} {
+	for _, kind := range []DifferenceKind{DifferenceState, DifferenceResults, DifferenceRestore, DifferenceHidden} {
 		isKind := func(d Difference) bool { return d.Kind == kind }
 		k := slices.IndexFunc(all, isKind)
 		if k < 0 {

@@ -299,7 +299,7 @@ func (c *stateChecks) recordObservation(own *ownCheck, o apply.Observation) {
 	}
 	own.membership = c.r.withoutWitnesses(o.Membership)
 	report.Hashed, report.StateHash, report.Declared = o.Hashed, o.Hash, o.Declared
-	report.AttributeHash = o.AttributeHash
+	report.AttributeHash, report.Hidden = o.AttributeHash, o.Hidden
 	c.r.replay.rows.addToReport(own, o)
 	c.r.replay.early.addToReport(report, o)
 	if own.request.Action != "" {

@@ -8,7 +8,13 @@ import (
 // A column is a table, or a field at any depth of its rows.
 type column struct {
 	number uint64
-	sum    uint64 // of the hashes of its values
+	columnSums
+}
+
+// columnSums has the sums of the hashes of a column's values.
+type columnSums struct {
+	sum    uint64
+	hidden hiddenHash
 }
 
 // A numbering has a column for each active schema item of a table, unless the program drops that item.
@@ -63,6 +69,7 @@ func (s *State) hashTables() (sum uint64) {
 	for _, t := range s.tables.tables {
 		if t.codec != nil {
 			s.fieldHashes[t.item()] = t.codec.columns[0].sum // It covers the keys, so lost rows show also beyond leavesMax.
+			s.hidden.addColumns(t.codec.root, t.codec.columns[0])
 			s.partlyHashed = append(s.partlyHashed, t.codec.hasher.partial...)
 		}
 	}

@@ -28,7 +28,7 @@ type tableChange struct {
 
 type clearedTable struct {
 	tableContent
-	sums []uint64 // one for each column of the codec
+	sums []columnSums // one for each column of the codec
 }
 
 func (l *undoLog) begin() { l.recording = true }
@@ -63,7 +63,7 @@ func (l *undoLog) retireContent(t *table) {
 		return
 	}
 	for _, c := range t.codec.columns {
-		cleared.sums = append(cleared.sums, c.sum)
+		cleared.sums = append(cleared.sums, c.columnSums)
 	}
 	l.tables = append(l.tables, tableChange{table: t, cleared: cleared})
 }
@@ -88,7 +88,7 @@ func (c tableChange) revert() {
 	if c.cleared != nil {
 		t.tableContent, c.cleared.tableContent = c.cleared.tableContent, t.tableContent // end drops the newer content.
 		for i, column := range t.codec.columns {
-			column.sum = c.cleared.sums[i]
+			column.columnSums = c.cleared.sums[i]
 		}
 		return
 	}

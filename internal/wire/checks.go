@@ -44,6 +44,9 @@ const (
 	DifferenceResults DifferenceKind = "results"
 	// DifferenceRestore means that the state hash after restoring a snapshot differed from the hash when the snapshot was taken.
 	DifferenceRestore DifferenceKind = "restore"
+	// DifferenceHidden means that replicas of one build have different data behind the pointers of a Go type that encodes
+	// itself. It quarantines no replica.
+	DifferenceHidden DifferenceKind = "hidden"
 )
 
 // Difference is a difference that the state checks have found.

@@ -6,6 +6,7 @@ import (
 	"hash/fnv"
 	"slices"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
@@ -15,6 +16,7 @@ import (
 type state struct {
 	hash            uint64
 	hasHash         bool
+	hidden          apply.HiddenHashes // comparable only within one program
 	snapshot        []byte
 	snapshotHash    uint64 // the hash of a snapshot, used where keeping its bytes would take too much memory
 	hasSnapshotHash bool
@@ -80,6 +82,9 @@ func (m *subject) stepState() (s state, err error) {
 		if err := catchPanic("StateHash", func() { s.hash = hasher.StateHash() }); err != nil {
 			return s, err
 		}
+		if model, ok := m.machine.(apply.HiddenHasher); ok {
+			s.hidden = model.HiddenHashes()
+		}
 	}
 	if m.takesExtraSnapshots {
 		if _, err := m.snapshot(); err != nil && !isSnapshotRefused(err) {
@@ -135,10 +140,12 @@ const adviceSnapshotsVary = " (if equal states may have different snapshots, imp
 
 // describeDifference describes how two states differ, or returns "" if they do not.
 func (s state) describeDifference(o state) string {
-	switch {
+	switch hiddenType := s.hidden.DifferingType(o.hidden); {
 	case s.snapshotErr != nil || o.snapshotErr != nil:
 	case s.hash != o.hash:
 		return fmt.Sprintf("hash %016x and %016x", s.hash, o.hash)
+	case hiddenType != "":
+		return "the data behind the pointers in " + hiddenType + " differs (if the new program adds a field there, set it only in a new version)"
 	case s.hasSnapshotHash && o.hasSnapshotHash && s.snapshotHash != o.snapshotHash:
 		return fmt.Sprintf("snapshots with hashes %016x and %016x"+adviceSnapshotsVary, s.snapshotHash, o.snapshotHash)
 	case !bytes.Equal(s.snapshot, o.snapshot):

@@ -47,6 +47,7 @@ func (f *Findings) Compare(check *wire.CheckRequest) {
 			if b := &check.Reports[k]; a.Replica != b.Replica {
 				p := f.pair(a.Replica, b.Replica)
 				compareStates(p, check, a, b)
+				compareHidden(p, check, a, b)
 				compareResults(p, f.Dismissed, a, b)
 			}
 		}
@@ -264,7 +265,7 @@ func ReportOf(reports []wire.CheckReport, r wire.CheckReplica) *wire.CheckReport
 
 // Differences returns the current differences, at most one of each kind.
 func (f *Findings) Differences(self raft.ServerID) (all []wire.Difference) {
-	for _, kind := range []wire.DifferenceKind{wire.DifferenceState, wire.DifferenceResults} {
+	for _, kind := range []wire.DifferenceKind{wire.DifferenceState, wire.DifferenceResults, wire.DifferenceHidden} {
 		if d, ok := f.difference(kind); ok {
 			all = append(all, d)
 		}
@@ -282,10 +283,7 @@ func (f *Findings) difference(kind wire.DifferenceKind) (d wire.Difference, ok b
 	var first wire.CheckRange
 	acrossBuilds := kind == wire.DifferenceState
 	for _, p := range f.Pairs {
-		r := p.State
-		if kind == wire.DifferenceResults {
-			r = p.Results
-		}
+		r := rangeOf(p, kind)
 		if r.Through == 0 {
 			continue
 		}
@@ -313,15 +311,34 @@ func (f *Findings) difference(kind wire.DifferenceKind) (d wire.Difference, ok b
 	if len(d.Servers) == 0 {
 		d.Servers, d.Others = d.Others, nil
 	}
-	d.Text = differenceText(d, f.HasRefusedWrites())
+	d.Text = f.differenceText(d)
 	return d, true
 }
 
-func differenceText(d wire.Difference, hasRefusedWrites bool) string {
-	who := "between " + ServersText(d.Servers)
-	if len(d.Others) > 0 {
-		who = "between " + ServersText(d.Servers) + " and the others (" + ServersText(d.Others) + ")"
+// rangeOf returns the entries in which a difference between two replicas arose. It is zero if they have none of that kind.
+func rangeOf(p wire.CheckPair, kind wire.DifferenceKind) wire.CheckRange {
+	switch kind {
+	case wire.DifferenceResults:
+		return p.Results
+	case wire.DifferenceHidden: // An earlier build may have lost the data at any entry, unseen by its own checks.
+		return wire.CheckRange{Through: p.HiddenAt}
+	default:
+		return p.State
 	}
+}
+
+func sidesText(d wire.Difference) string {
+	if len(d.Others) > 0 {
+		return "between " + ServersText(d.Servers) + " and the others (" + ServersText(d.Others) + ")"
+	}
+	return "between " + ServersText(d.Servers)
+}
+
+func (f *Findings) differenceText(d wire.Difference) string {
+	if d.Kind == wire.DifferenceHidden {
+		return f.hiddenText(d)
+	}
+	who := sidesText(d)
 	if d.Kind == wire.DifferenceResults {
 		return fmt.Sprintf("results differ %s, first in entries %d to %d: look for a clock, random numbers or map order in "+
 			"those commands; afterwards, `oarlock verify --dismiss` ends this report", who, d.First, d.Last)
@@ -330,7 +347,7 @@ func differenceText(d wire.Difference, hasRefusedWrites bool) string {
 	if d.First > 1 {
 		entries += ", or in earlier ones that a restart executed again"
 	}
-	if hasRefusedWrites {
+	if f.HasRefusedWrites() {
 		return fmt.Sprintf("the state differs %s, first in %s: %s", who, entries, RefusedWritesAdvice)
 	}
 	return fmt.Sprintf("the state differs %s, first in %s: compare the states with `oarlock state save`, "+

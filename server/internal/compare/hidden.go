@@ -1,0 +1,37 @@
+package compare
+
+import (
+	"fmt"
+
+	"github.com/oarlock/oarlock/internal/wire"
+)
+
+// compareHidden compares the second hashes of two replicas (design/hidden-data.md#where-it-is-compared).
+func compareHidden(p *wire.CheckPair, check *wire.CheckRequest, a, b *wire.CheckReport) {
+	isComparable := a.Build == b.Build && SameState(a, b)
+	switch {
+	case check.ID.Compare(p.StateCheck) < 0: // a delayed report must not undo a later check
+	case isComparable:
+		p.HiddenType = a.Hidden.DifferingType(b.Hidden)
+		if p.HiddenType == "" {
+			p.HiddenAt = 0
+		} else if p.HiddenAt == 0 {
+			p.HiddenAt = check.Index
+		}
+	case check.Action == wire.CheckDismiss: // Otherwise nothing could end a difference between two builds.
+		p.HiddenAt, p.HiddenType = 0, ""
+	}
+}
+
+// hiddenText describes a difference of the kind wire.DifferenceHidden.
+func (f *Findings) hiddenText(d wire.Difference) string {
+	var typeName string
+	for _, p := range f.Pairs {
+		if p.HiddenAt == d.Last {
+			typeName = p.HiddenType
+		}
+	}
+	return fmt.Sprintf("the data behind the pointers in %s differs %s, found at entry %d: a release may have added a field to that "+
+		"type, and the majority may have lost its values; compare the states with `oarlock state save`, then correct the wrong "+
+		"ones with `oarlock state replace ID`", typeName, sidesText(d), d.Last)
+}
