@@ -1,7 +1,7 @@
 #!/bin/sh
 # Builds and runs the test of the whole product (docs/dev/world.md). It reads LONG, SEED, STEPS, ONLY and VERBOSE from the
-# environment. Without them, it does the short run. The argument "build" only builds build/world, and "bugs" checks
-# that the test finds each known bug within LONG.
+# environment. Without them, it does the short run. The argument "build" only builds build/world, "scenes" runs
+# only the scenes, and "bugs" checks that the test finds each planted bug within LONG.
 #
 # The test edits Go's standard library, so a new version of Go may break it. With the argument "optional", that is no failure,
 # unless CI is set.
@@ -29,5 +29,6 @@ files=$("$GO" list -f '{{range .GoFiles}}cmd/oarlock/{{.}} {{end}}' ./cmd/oarloc
 GOFLAGS=$flags GOGC=400 \
 	"$GO" test -c -vet=off -overlay "$overlay" -o build/world $files cmd/oarlock/world_test.go || exit 1
 [ "$1" != build ] || exit 0
+[ "$1" != scenes ] || exec build/world -test.timeout=0 -world.scenes
 exec build/world -test.timeout=0 -world.long="${LONG:-0}" -world.seed="${SEED:-0}" -world.steps="$STEPS" -world.only="$ONLY" \
 	-world.verbose="${VERBOSE:-0}" ${BUG_OVERLAY:+-world.bug}

@@ -133,7 +133,7 @@ func (w *world) embed(s *server) (status int) {
 			err = node.Err()
 		}
 		s.node = nil
-		err = errors.Join(err, node.Close())
+		err = errors.Join(err, w.closeNode(node))
 	}
 	if err != nil {
 		fmt.Fprintln(virtual.Output{}, err)

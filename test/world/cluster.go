@@ -38,7 +38,8 @@ type cluster struct {
 	began     moment // when the client workload started on this cluster
 	history   string // the history in which it acknowledges writes
 
-	terms map[raft.GroupID]raft.Term // at the last checkElections
+	terms  map[raft.GroupID]raft.Term // at the last checkElections
+	events []event                    // what its servers have logged
 
 	way           way  // how its initial members start
 	temporary     bool // it only verifies a backup
@@ -333,6 +334,7 @@ func (w *world) start(servers ...*server) {
 		w.noteServer("start", s)
 		s.started = w.Elapsed()
 		s.process = s.machine.Start(name, func() int { return w.serve(s) })
+		w.collectEvents(s)
 	}
 	for _, s := range servers {
 		if w.isSlowed(s) && s.way != asPod { // No command is repeated, so the operator waits until the server answers.

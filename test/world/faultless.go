@@ -164,9 +164,13 @@ func (w *world) checkElections() {
 		if len(w.ledgers) > 1 { // The servers spread the leaderships, so each may return.
 			allowed *= 2
 		}
-		if terms[group] > before[group]+allowed {
+		if terms[group] <= before[group]+allowed {
+			continue
+		}
+		if terms[group] > before[group]+allowed+termsLostToSlowVotes(w.cluster.events, group, before[group]) {
 			w.fail(ruleProgress, "an election has no cause", fmt.Sprintf("group %d: term %d, then %d, after %v", group, before[group], terms[group], causes))
 		}
+		w.excuse(voteOutlastsTransfer)
 	}
 	w.cluster.terms = terms
 	// A call that is still running may yet cause its election.

@@ -19,11 +19,15 @@ import (
 
 // beginAnew replaces the cluster by an empty one.
 func (w *world) beginAnew() {
+	w.abandonCluster()
+	w.createCluster(pick(w, 1, 1, 2, 3, 3, 3, 5))
+}
+
+func (w *world) abandonCluster() {
 	w.service.suspend()
 	w.killArchiver()
 	w.retire(w.cluster.servers...)
 	w.upgrade, w.backups = upgradeAhead, nil
-	w.createCluster(pick(w, 1, 1, 2, 3, 3, 3, 5))
 }
 
 // restoreFromList starts a new cluster whose servers all get the same backup.
@@ -75,6 +79,7 @@ func (w *world) found(first state) {
 		return
 	}
 	w.awaitMembership(c.servers...)
+	w.finalizeCutBootstrap()
 	w.checkOneHistory()
 	w.checkRestoreReports()
 	c.noBootstrap = c.way == fromList && (w.oneIn(3) || c.noBootstrap) // With a placed backup, the servers may already run with it.
@@ -111,6 +116,10 @@ func (w *world) startAllButOne() {
 
 // disturbFounding crashes servers soon after one has begun to write. It reports whether a disk was lost.
 func (w *world) disturbFounding() (lostDisk bool) {
+	if w.scriptedFounding != nil {
+		w.scriptedFounding()
+		return false
+	}
 	if w.faultless {
 		return false
 	}

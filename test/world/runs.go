@@ -30,14 +30,15 @@ import (
 
 // This file decides what to run, and starts a process for each run.
 
-// scripts/world.sh sets the first six flags.
+// scripts/world.sh sets the first seven flags.
 var (
 	longFlag    = flag.Duration("world.long", 0, "start new seeds for at most this long")
 	seedFlag    = flag.Uint64("world.seed", 0, "run this seed and print its steps; in a long run, the first seed")
 	stepsFlag   = flag.String("world.steps", "", "keep only these steps: numbers with commas, 0 for none, or \"fewest\" that fail")
 	onlyFlag    = flag.String("world.only", "", "use only the moves with these names, separated by commas")
 	verboseFlag = flag.Bool("world.verbose", false, "print the output of all processes too")
-	bugFlag     = flag.Bool("world.bug", false, "a known bug is built in: repeat no run, and stop at the first failure")
+	bugFlag     = flag.Bool("world.bug", false, "a planted bug is built in: repeat no run, and stop at the first failure")
+	scenesFlag  = flag.Bool("world.scenes", false, "run only the scenes")
 	dirFlag     = flag.String("world.dir", "", "be the process of one run, with its files in this directory")
 )
 
@@ -70,12 +71,15 @@ func Test(t *testing.T, command Command) {
 	switch isLong := count > 0 || *longFlag > 0; {
 	case *stepsFlag != "" && (*seedFlag == 0 || isLong):
 		t.Fatal("STEPS selects steps of one run: set SEED too")
+	case *scenesFlag:
+		runScenes(ctx, t)
 	case isLong:
 		runSeeds(ctx, t, search{first: cmp.Or(*seedFlag, 1+trulyRandom()%1e12), count: count, length: *longFlag}, 50)
 	case *seedFlag != 0:
 		runSeed(ctx, t, *seedFlag)
 	default:
 		runSeeds(ctx, t, search{first: 1, count: shortSeeds}, 4)
+		runScenes(ctx, t)
 	}
 }
 
@@ -96,15 +100,28 @@ func runSeeds(ctx context.Context, t *testing.T, s search, repeatEvery uint64) {
 	s.only, s.stopsAtFailure = *onlyFlag, *bugFlag
 	s.workers, s.out = runtime.GOMAXPROCS(0), os.Stdout
 	s.run = func(ctx context.Context, seed uint64) result {
-		r, output := runProcess(ctx, t, seed, "")
+		r, output := runProcess(ctx, t, seed, s.only, "")
 		if (seed-s.first)%repeatEvery == 0 && !*bugFlag && r.Failure == nil {
-			_, again := runProcess(ctx, t, seed, "")
+			_, again := runProcess(ctx, t, seed, s.only, "")
 			r.Failure = compareRuns(output, again)
 		}
 		return r
 	}
 	if !s.do(ctx) {
 		t.Fail()
+	}
+}
+
+// runScenes runs each scene once.
+func runScenes(ctx context.Context, t *testing.T) {
+	for _, s := range scenes {
+		r, _ := runProcess(ctx, t, 1, s.name, "")
+		if ctx.Err() != nil {
+			t.Fatal("the run was interrupted")
+		}
+		if err := s.judge(r); err != nil {
+			t.Errorf("scene %s: %v\nTo repeat it: %s", s.name, err, makeLong(s.name, "SEED=1"))
+		}
 	}
 }
 
@@ -125,7 +142,7 @@ func runSeed(ctx context.Context, t *testing.T, seed uint64) {
 	if shrinks {
 		steps = ""
 	}
-	r, output := runProcess(ctx, t, seed, steps)
+	r, output := runProcess(ctx, t, seed, *onlyFlag, steps)
 	if shrinks && r.Failure != nil {
 		steps, output = shrink(ctx, t, seed, *r.Failure, output)
 		output += fmt.Sprintf("To repeat this run: %s STEPS=%s\n", makeLong(*onlyFlag, fmt.Sprint("SEED=", seed)), steps)
@@ -145,7 +162,7 @@ const runMax = time.Hour
 var panicLine = regexp.MustCompile(`(?m)^(panic|fatal error): .*`)
 
 // runProcess runs one seed in a subprocess, and returns its result and output.
-func runProcess(ctx context.Context, t *testing.T, seed uint64, steps string) (r result, output string) {
+func runProcess(ctx context.Context, t *testing.T, seed uint64, only, steps string) (r result, output string) {
 	parent := "/dev/shm" // Memory is faster. Errors include paths, so the path length must not vary.
 	if info, err := os.Stat(parent); err != nil || !info.IsDir() {
 		parent = "/tmp"
@@ -158,7 +175,7 @@ func runProcess(ctx context.Context, t *testing.T, seed uint64, steps string) (r
 	ctx, cancel := context.WithTimeout(ctx, runMax)
 	defer cancel()
 	c := exec.CommandContext(ctx, os.Args[0], "-test.run=^"+t.Name()+"$", "-world.dir="+dir, fmt.Sprint("-world.seed=", seed),
-		"-world.steps="+steps, "-world.only="+*onlyFlag, fmt.Sprint("-world.verbose=", *verboseFlag))
+		"-world.steps="+steps, "-world.only="+only, fmt.Sprint("-world.verbose=", *verboseFlag))
 	c.Env = append(slices.Clone(virtual.Environment), "OARLOCK_LOG="+os.Getenv("OARLOCK_LOG"))
 	// A Ctrl-C must reach only this process. If it ended the run first, that would look like a crash.
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
@@ -185,7 +202,7 @@ func shrink(ctx context.Context, t *testing.T, seed uint64, f failure, output st
 	}
 	join := func(steps []string) string { return cmp.Or(strings.Join(steps, ","), "0") }
 	fails := func(fewer []string) bool {
-		r, printed := runProcess(ctx, t, seed, join(fewer))
+		r, printed := runProcess(ctx, t, seed, *onlyFlag, join(fewer))
 		g := r.Failure
 		if g == nil || g.What != f.What || ctx.Err() != nil {
 			return false

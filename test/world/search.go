@@ -69,6 +69,7 @@ func (s search) do(ctx context.Context) (passed bool) {
 	workers.Wait()
 	s.printTotals(results, failed, time.Since(began))
 	s.printLate(results)
+	s.printExceptions(results)
 	s.printFailures(results)
 	s.printRest(results, ctx.Err() != nil, time.Since(began))
 	return failed == 0 && ctx.Err() == nil
@@ -100,6 +101,21 @@ func (s search) printLate(results map[uint64]result) {
 	fmt.Fprintf(s.out, "late: %d of the %d commands with a longer --timeout (%.1f%%)\n", late, extended, 100*float64(late)/float64(max(extended, 1)))
 	for _, task := range slices.Sorted(maps.Keys(seedsOf)) {
 		fmt.Fprintf(s.out, "  %s: %d, first in seed %d\n", task, len(seedsOf[task]), slices.Min(seedsOf[task]))
+	}
+}
+
+// printExceptions counts the seeds that have needed each exception, and names the first.
+func (s search) printExceptions(results map[uint64]result) {
+	seedsOf := map[exception][]uint64{}
+	for seed, r := range results {
+		for _, e := range r.Exceptions {
+			if !slices.Contains(seedsOf[e], seed) {
+				seedsOf[e] = append(seedsOf[e], seed)
+			}
+		}
+	}
+	for _, e := range slices.Sorted(maps.Keys(seedsOf)) {
+		fmt.Fprintf(s.out, "exception: %s: %d seeds, first %d\n", e, len(seedsOf[e]), slices.Min(seedsOf[e]))
 	}
 }
 

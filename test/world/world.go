@@ -64,6 +64,8 @@ type world struct {
 	slowCalls  callKind        // the calls that take callTime in this step
 	slowHashes map[uint64]bool // whether the state with this hash is slow to hash
 	causes     []cause         // since the last checkElections
+
+	scriptedFounding func() // a scene's replacement for the random faults while a cluster begins
 }
 
 type period struct{ from, to moment }
@@ -104,6 +106,8 @@ type result struct {
 
 	Extended int      // how many commands got a longer --timeout than their default
 	Late     []string // those among them that outlasted the default, each as its taskOf
+
+	Exceptions []exception // each time that a rule has needed one
 }
 
 // resultPrefix starts the last line of a run's output, which holds the result as JSON.

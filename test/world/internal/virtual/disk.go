@@ -33,6 +33,12 @@ func (m *Machine) syncTime() time.Duration {
 	return m.SyncTime - rand.N(m.SyncTime/10) + m.SyncDelay
 }
 
+// Sync is one sync of a file or a directory. From and To are the System's elapsed times at which the disk begins and ends it.
+type Sync struct {
+	Path     string
+	From, To time.Duration
+}
+
 // disk tracks the space that a machine's files use, and the writes that its processes have not synced.
 type disk struct {
 	capacity int64
@@ -211,6 +217,12 @@ func (s *System) beforeWrite(p *Process, m *Machine, f *os.File, offset, n int64
 
 func fdPath(fd int) string { return fmt.Sprint("/proc/self/fd/", fd) }
 
+func pathOf(fd int) string {
+	path, err := os.Readlink(fdPath(fd))
+	must(err)
+	return path
+}
+
 func (d *disk) writtenFile(inode uint64) *writtenFile {
 	if i := slices.IndexFunc(d.written, func(f *writtenFile) bool { return f.inode == inode }); i >= 0 {
 		return d.written[i]
@@ -248,7 +260,9 @@ func (s *System) systemCall(trap, fd, mode, size uintptr) (err syscall.Errno, do
 	if p.Machine.OnSync != nil {
 		p.Machine.OnSync()
 	}
-	time.Sleep(p.Machine.syncTime())
+	length := p.Machine.syncTime()
+	p.Syncs = append(p.Syncs, Sync{Path: pathOf(int(fd)), From: s.Elapsed(), To: s.Elapsed() + length})
+	time.Sleep(length)
 	if p.dead {
 		return syscall.EIO, true
 	}
@@ -264,8 +278,7 @@ func (s *System) allocate(fd int, size int64, mode uintptr, wanted int64) syscal
 	if mode != 0 || wanted <= size {
 		return 0
 	}
-	path, err := os.Readlink(fdPath(fd))
-	must(err)
+	path := pathOf(fd)
 	if !s.machineOf(path).grow(wanted - size) {
 		return syscall.ENOSPC
 	}

@@ -26,6 +26,12 @@ type Process struct {
 	// Done is closed when the process's main function has returned. Status then holds the exit status, or Killed.
 	Done   chan struct{}
 	Status int
+	// EndedAt is the System's elapsed time at which the process returned or was killed.
+	EndedAt time.Duration
+	// Syncs are the syncs that the process has begun, in order.
+	Syncs []Sync
+	// OnLine, if not nil, is called with each line that the process prints.
+	OnLine func(line string)
 
 	dead     bool
 	handlers []handler
@@ -87,7 +93,7 @@ func (p *Process) Kill() {
 }
 
 func (p *Process) end() {
-	p.dead = true
+	p.dead, p.EndedAt = true, p.Machine.system.Elapsed()
 	p.Machine.processes = slices.DeleteFunc(p.Machine.processes, func(other *Process) bool { return other == p })
 	p.Machine.system.closeSockets(p)
 }
@@ -155,8 +161,14 @@ func (Output) Write(b []byte) (int, error) {
 	unfinished := bytes.LastIndexByte(p.output, '\n') + 1
 	p.output = append(p.output, b...)
 	for line := range bytes.Lines(p.output[unfinished:]) {
-		if s := p.Machine.system; s.Log != nil && line[len(line)-1] == '\n' {
+		if line[len(line)-1] != '\n' {
+			break
+		}
+		if s := p.Machine.system; s.Log != nil {
 			fmt.Fprintf(s.Log, "%10.3f [%s] %s", s.Elapsed().Seconds(), p.Name, line)
+		}
+		if p.OnLine != nil {
+			p.OnLine(string(line))
 		}
 	}
 	return len(b), nil

@@ -1,0 +1,186 @@
+//go:build linux
+
+package world
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/oarlock/oarlock/client"
+)
+
+// This file tests the test. A seed stops showing a rare situation when the product changes, so scenes provoke them on purpose.
+
+// scene is a run with one scripted step. It either needs an exception, or lacks the evidence for one and must fail.
+type scene struct {
+	name    string
+	shape   shape
+	run     func(*world)
+	needs   exception
+	failure string // a part of the failure's text
+}
+
+var (
+	calmModel = shape{servers: 1, groups: 1, way: fromFile, model: true, edit: editMigration, faultless: true}
+	calmTrio  = shape{servers: 3, groups: 1, way: asPod, faultless: true} // Pods have no witness, whose election would add a term.
+	onePod    = shape{servers: 1, groups: 1, way: asPod, model: true, edit: editInitialValue, faults: faults}
+	oneListed = shape{servers: 1, groups: 1, way: fromList, faults: faults}
+)
+
+var scenes = []scene{
+	{name: "close-behind-reports", shape: calmModel, run: (*world).closeBehindReports, needs: reportsDelayClose},
+	{name: "close-without-reports", shape: calmModel, run: (*world).closeWithoutReports, failure: "a server's shutdown"},
+	{name: "transfer-to-slow-disk", shape: calmTrio, run: (*world).transferToSlowDisk, needs: voteOutlastsTransfer},
+	{name: "transfer-over-slow-link", shape: calmTrio, run: (*world).transferOverSlowLink, failure: "an election has no cause: group 1: term 1, then 3,"},
+	{name: "pod-crashes-early", shape: onePod, run: (*world).crashPodsEarly, needs: bootstrapIsCut},
+	{name: "pod-crashes-late", shape: onePod, run: (*world).crashUnfinalizedPodLate, failure: "the service cannot write"},
+	{name: "placed-file-stays", shape: oneListed, run: (*world).placeUnusableFile, failure: "a placed backup is not restored"},
+}
+
+func (s scene) plan() plan {
+	p := plan{shape: s.shape, steps: []step{{move: move{name: s.name, run: s.run}}}}
+	p.useHostNames()
+	return p
+}
+
+// judge returns an error unless r is the result that the scene must have.
+func (s scene) judge(r result) error {
+	switch f := r.Failure; {
+	case f != nil && (s.failure == "" || f.Move != s.name || !strings.Contains(f.String(), s.failure)):
+		return fmt.Errorf("it fails unexpectedly: %v", f)
+	case f == nil && s.failure != "":
+		return fmt.Errorf("it passes, but must fail with %q", s.failure)
+	case s.needs != "" && !slices.Contains(r.Exceptions, s.needs):
+		return fmt.Errorf("it does not need the exception %q; if the product has lost that limit, delete the exception", s.needs)
+	}
+	return nil
+}
+
+// closeBehindReports stops a server whose syncs take 500 ms, while clients keep reporting backups.
+func (w *world) closeBehindReports() {
+	const reporters = 4
+	var reporting sync.WaitGroup
+	for range reporters {
+		reporting.Go(func() { w.reportBackups(w.cluster.servers[0]) })
+	}
+	time.Sleep(time.Second)
+	w.stopWithSyncsOf(500 * time.Millisecond)
+	reporting.Wait()
+	w.start(w.cluster.servers...)
+}
+
+// reportBackups reports one backup with ever later times, until s has stopped.
+func (w *world) reportBackups(s *server) {
+	w.own(w.asClient(w.taskMax(), func(ctx context.Context) error {
+		c := w.newClient(w.cluster, serviceName)
+		info, err := c.Backup(ctx, io.Discard, client.BackupOptions{})
+		for err == nil && s.process != nil {
+			info.Taken = time.Now()
+			if c.RecordBackup(ctx, info) != nil { // The server is closing.
+				time.Sleep(time.Second)
+			}
+		}
+		return errors.Join(err, c.Close())
+	}))
+}
+
+// closeWithoutReports stops a server whose disk is too slow even without reports.
+func (w *world) closeWithoutReports() {
+	w.stopWithSyncsOf(2 * time.Second)
+	w.start(w.cluster.servers...)
+}
+
+// stopWithSyncsOf slows the disk of the only server down so late that Close still plans its last snapshot.
+func (w *world) stopWithSyncsOf(length time.Duration) {
+	s := w.cluster.servers[0]
+	w.service.suspend()
+	w.requireServed(w.service.writer, "the service") // Close has no work unless the newest snapshot lacks an entry.
+	s.machine.SyncTime = length
+	w.stop(s)
+	s.machine.SyncTime = 0
+}
+
+func (w *world) transferToSlowDisk() {
+	w.transferInVain(func(successor *server, delay time.Duration) { successor.machine.SyncDelay = delay })
+}
+
+// transferOverSlowLink gives the successor a slow disk too, but its vote is durable in time.
+func (w *world) transferOverSlowLink() {
+	w.transferInVain(func(successor *server, delay time.Duration) {
+		successor.machine.NetworkDelay, successor.machine.SyncDelay = delay, min(delay, slowSyncMin)
+	})
+}
+
+// transferInVain delays a successor's requests for votes, until the leader has given up the transfer and appended an entry.
+func (w *world) transferInVain(delay func(successor *server, by time.Duration)) {
+	w.service.suspend()
+	leader := w.leader()
+	successor := without(w.cluster.servers, leader)[0]
+	time.Sleep(time.Second) // The successor needs the whole log.
+	delay(successor, 2*time.Second)
+	w.causes = append(w.causes, cause{at: w.Elapsed(), what: "the transfer"})
+	leader.process.Do(func() {
+		if leader.node.TransferLeadership(context.Background(), successor.id) == nil {
+			w.own(errors.New("the transfer has succeeded"))
+		}
+	})
+	w.own(w.callNode(leader))
+	delay(successor, 0)
+	w.service.resume()
+}
+
+// crashPodsEarly begins one cluster after another. It crashes the pod of the first during its first sync, that of the second
+// during its second, and so on, until a pod has finalized before its crash. Each cluster must then serve the clients.
+func (w *world) crashPodsEarly() {
+	for count, hasFinalized := 1, false; !hasFinalized; count++ {
+		w.beginWithOnePod(func(s *server) {
+			w.crashAtSync(s, count)
+			hasFinalized = slices.ContainsFunc(s.cluster.events, func(e event) bool { return e.kind == finalized })
+			w.start(s)
+		})
+		w.requireServed(w.service.writer, "the service")
+	}
+}
+
+// crashUnfinalizedPodLate crashes a pod that has had the time to finalize. A setting that the operator does not know of
+// stands for a bug which kept it from that.
+func (w *world) crashUnfinalizedPodLate() {
+	w.beginWithOnePod(func(s *server) {
+		w.startsAtLevel1 = true
+		w.start(s)
+		time.Sleep(time.Minute)
+		w.kill(s)
+		w.crashAtSync(s, 1)
+		w.start(s)
+		w.startsAtLevel1 = false
+	})
+}
+
+// beginWithOnePod replaces the cluster. In place of random faults, script gets the pod before its first start.
+func (w *world) beginWithOnePod(script func(*server)) {
+	w.abandonCluster()
+	w.scriptedFounding = func() {
+		s := w.cluster.servers[0]
+		w.kill(s)
+		script(s)
+	}
+	w.createCluster(1)
+}
+
+// placeUnusableFile gives crashAtEachSync a server that never restores its placed file.
+func (w *world) placeUnusableFile() {
+	w.abandonCluster()
+	w.cluster = w.newCluster(1)
+	w.cluster.placedBackup = filepath.Join(w.operator.Dir, "unusable")
+	w.own(os.WriteFile(w.cluster.placedBackup, []byte("not a backup"), 0o600))
+	w.copyBackupTo(w.cluster.servers[0])
+	w.crashAtEachSync()
+}
