@@ -2,6 +2,7 @@ package typed
 
 import (
 	"bytes"
+	"reflect"
 	"slices"
 )
 
@@ -13,6 +14,23 @@ func KeepsAnswer(old, next []byte) bool {
 	}
 	refuses := func(answer []byte) bool { return !bytes.HasPrefix(answer, []byte(successHead)) }
 	return refuses(old) && refuses(next) || keepsValue(old, next)
+}
+
+// KnownPartOfAnswer encodes another program's answer to a query again, without the fields that this program lacks. KeepsAnswer
+// needs that for messages, which it cannot tell from other bytes. Any other answer is returned as it is.
+func (s *State) KnownPartOfAnswer(query, answer []byte) []byte {
+	call, _, known := s.codec.QueryOf(query)
+	if !known || !s.trees.calls[call].result.hasMessage {
+		return answer
+	}
+	result := reflect.New(s.codec.calls[call].result).Interface()
+	if refusal, err := s.codec.DecodeAnswer(call, answer, result); err != nil || refusal.Reason != "" {
+		return answer
+	}
+	if part, err := s.EncodeAnswer(call, Refusal{}, result); err == nil {
+		return part
+	}
+	return answer
 }
 
 // isAnswer reports whether data begins with the array of a reason and a result.

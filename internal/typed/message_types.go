@@ -30,7 +30,7 @@ const numberMax = 1<<29 - 1
 
 // isGenerated reports whether protoc-gen-go has generated the struct t.
 func isGenerated(t reflect.Type) bool {
-	if t.Kind() != reflect.Struct || t.NumField() == 0 {
+	if t.Kind() != reflect.Struct || t.NumField() == 0 || t.Field(0).Name != "state" {
 		return false
 	}
 	state := t.Field(0).Type

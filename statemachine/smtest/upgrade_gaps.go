@@ -100,11 +100,21 @@ func (u *upgrade) compareQueries() error {
 type queryOutcome struct {
 	answer []byte
 	err    error
+	// knownPart removes from another program's answer the fields of protobuf messages that this program lacks. It may be nil.
+	knownPart func(answer []byte) []byte
+}
+
+// answerNarrower is a state machine whose answers may have protobuf messages, such as that of an oarlock.Model.
+type answerNarrower interface {
+	KnownPartOfAnswer(query, answer []byte) []byte
 }
 
 // isKeptBy allows what a correct release may do: add a query, for which the previous program fails, or a field of an answer.
 func (q queryOutcome) isKeptBy(next queryOutcome) bool {
-	return q.err != nil || next.err == nil && typed.KeepsAnswer(q.answer, next.answer)
+	if q.err != nil || next.err != nil {
+		return q.err != nil
+	}
+	return typed.KeepsAnswer(q.answer, next.answer) || q.knownPart != nil && typed.KeepsAnswer(q.answer, q.knownPart(next.answer))
 }
 
 func (q queryOutcome) String() string {
@@ -131,7 +141,11 @@ func (u *upgrade) answersBeforeActivation(program func() statemachine.StateMachi
 		if err := catchPanic(what, func() { got.answer, got.err = m.machine.Query(bytes.Clone(q)) }); err != nil {
 			return nil, err
 		}
-		all = append(all, queryOutcome{bytes.Clone(got.answer), got.err})
+		got.answer = bytes.Clone(got.answer)
+		if narrower, ok := m.machine.(answerNarrower); ok {
+			got.knownPart = func(answer []byte) []byte { return narrower.KnownPartOfAnswer(q, answer) }
+		}
+		all = append(all, got)
 	}
 	return all, nil
 }

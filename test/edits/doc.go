@@ -5,6 +5,8 @@
 // After an edit that docs/go/models.md allows, every replica must equal the plain value, and no server may list a problem. After
 // any other edit, a replica must either equal the plain value or name the cause.
 //
+// In some series, all fields are in the rows of a table: behind pointers, or in generated protobuf messages.
+//
 // While a new field is not active, a note must name it if commands write to it. Otherwise reads must not copy the state.
 //
 // A release that adds a table, and writes to it before it is active, must end with every acknowledged command, at the latest

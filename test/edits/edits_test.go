@@ -2,6 +2,7 @@ package edits
 
 import (
 	"flag"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -21,10 +22,16 @@ var (
 
 func TestEditsOfAModelKeepItsPast(t *testing.T) {
 	slowtest.Mark(t)
-	// Compile the programs in a copy of the package, because a file outside the module cannot import it.
-	dir, source := t.ArtifactDir(), series.Source(testcluster.Seed(t), *seriesCount, *rollouts)
+	runGenerated(t, series.Source(testcluster.Seed(t), *seriesCount, *rollouts, series.InState))
+}
+
+// runGenerated compiles the programs in a copy of their package, because a file outside the module cannot import it.
+func runGenerated(t *testing.T, sources ...string) {
+	dir := t.ArtifactDir()
 	require.NoError(t, os.CopyFS(dir, os.DirFS("internal/series")))
-	require.NoError(t, os.WriteFile(filepath.Join(dir, "generated_test.go"), []byte(source), 0o600))
+	for i, source := range sources {
+		require.NoError(t, os.WriteFile(filepath.Join(dir, fmt.Sprintf("generated%d_test.go", i)), []byte(source), 0o600))
+	}
 	files, err := filepath.Glob(filepath.Join(dir, "*.go"))
 	require.NoError(t, err)
 	out, err := exec.CommandContext(t.Context(), "go", append([]string{"test", "-count=1", "-vet=off"}, files...)...).CombinedOutput()

@@ -25,6 +25,7 @@ type program struct {
 	removes, forgets bool
 	showsInactive    bool // the model has ShowInactiveFields
 
+	style           Style
 	lossy           bool   // an encoding method has changed the argument of a query, which must not weaken any protection
 	container       string // the Go type that holds the rows, without its element type
 	number          string // the Go type of the numbers in commands and results

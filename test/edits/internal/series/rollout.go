@@ -42,13 +42,16 @@ type rollout struct {
 }
 
 // Run rolls the series of a seed out on several clusters. The file from Source calls it with the compiled programs.
-func Run(t *testing.T, seed uint64, rollouts int, compiled ...func() Release) {
+func Run(t *testing.T, seed uint64, style Style, rollouts int, compiled ...func() Release) {
 	for i := range uint64(rollouts) {
 		t.Run(fmt.Sprint("rollout ", i), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute)
 				defer cancel()
-				o := &rollout{t: t, ctx: ctx, r: rand.New(rand.NewPCG(seed, i+1)), series: newSeries(seed), runs: map[raft.ServerID]int{}, replays: i%2 == 0}
+				o := &rollout{
+					t: t, ctx: ctx, r: rand.New(rand.NewPCG(seed, i+1)), series: newSeries(seed, style),
+					runs: map[raft.ServerID]int{}, replays: i%2 == 0,
+				}
 				for _, release := range compiled {
 					o.releases = append(o.releases, release())
 				}

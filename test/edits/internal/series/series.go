@@ -19,12 +19,15 @@ type editor struct {
 }
 
 // newSeries returns a first program, some edits that the manual allows, and one that it forbids.
-func newSeries(seed uint64) []*program {
+func newSeries(seed uint64, style Style) []*program {
 	r := rand.New(rand.NewPCG(seed, 0))
 	e := &editor{r: r, program: &program{
 		level: pick[uint64](r, 1, 2, 2), container: pick(r, "map[int]", "map[int]", "[]", fmt.Sprintf("[%d]", rows)), number: "int",
-		lossy: seed%4 == 0, lowest: 1, versions: []version{{bodies: map[string][]step{}}},
+		style: style, lossy: seed%4 == 0, lowest: 1, versions: []version{{bodies: map[string][]step{}}},
 	}}
+	if style != InState {
+		e.container = "table"
+	}
 	e.release("first release")
 	e.newField(false)
 	e.newField(true)
@@ -40,6 +43,10 @@ func newSeries(seed uint64) []*program {
 		e.addFieldInVersion()
 	case 3:
 		e.addShownField()
+	}
+	if style != InState { // These series exist for the edits of fields.
+		e.renameField()
+		e.removeField()
 	}
 	for range 1 + r.IntN(3) {
 		pick(r, e.addField, e.addCommand, e.renameField, e.changeInitialValues, e.changeCommand, e.retypeField,
@@ -78,11 +85,16 @@ func (e *editor) anyField() *field { return &e.fields[e.r.IntN(len(e.fields))] }
 func (e *editor) newField(inRow bool) string {
 	name := e.newName("F")
 	f := field{name, name, pick(e.r, "Int", "Text", "Map", "Time", "Port"), inRow, 0}
-	if !inRow {
+	switch {
+	case e.style == InMessages:
+		f.inRow, f.stored = true, fmt.Sprint(e.names)
+	case e.style == BehindPointers:
+		f.inRow = true
+	case !inRow:
 		f.kind, f.initial = pick(e.r, f.kind, f.kind, "Big"), e.r.IntN(100)
 	}
 	e.fields = slices.Insert(e.fields, e.r.IntN(len(e.fields)+1), f)
-	return name
+	return f.stored
 }
 
 func (e *editor) newSteps() (steps []step) {
