@@ -6,11 +6,12 @@ the same result. Applications use package oarlock or server instead.
 # The safety boundary
 
 Report each event by calling a method of Node. Each method is in one of the four classes below. Only a wrong call in the
-first class can lose a committed entry or cause a stale read. TestFalseHintsBreakNoSafetyInvariant takes the classes from
-this page, and calls every hint with false arguments.
+first class, or a wrong time, can lose a committed entry or cause a stale read. TestFalseHintsBreakNoSafetyInvariant takes
+the classes from this page, and calls every hint with false arguments.
 
-Most methods take now, the time of the server's monotonic clock. It is no hint: it may be stale, but must never be ahead
-of that clock. A time from the future ends a promise early, so a leader's lease could outlast its promises.
+Most methods take now, the time of the server's monotonic clock. It is no hint. It must never be ahead of that clock,
+or a voter's promise not to vote would end before the leader's lease. It may be stale, except in Lease: that time must be
+from after the read has arrived, or an expired lease would still count.
 
 Safety depends on these fields of [Config]. The others affect only speed and availability:
 
@@ -52,8 +53,9 @@ A request may come at any moment. The Node checks it, and refuses it if it is un
 
 # Hints
 
-A false or missing hint can slow a group down or stop it. It never changes the log, the vote, the commit index or the
-members, and never extends a lease. Only Tick may start an election or append an entry, under the usual rules.
+A false or missing hint can slow a group down or stop it. Except for Tick, a hint never changes the log, the vote, the
+commit index or the members, and never extends a lease. Tick may start an election or append an entry, which is safe at
+any moment.
 
 	Tick                                         time has passed; call it at Deadline
 	Unreachable, PeerGone, Incompatible          messages to or from a peer are lost
