@@ -43,6 +43,7 @@ func TestEveryLibraryIsMeasured(t *testing.T) {
 		"pauses -systems map,disk -records 10",
 		"records -records 100",
 		"fleet -systems table -records 10 -turn 10ms",
+		"upkeep -rows backup,space -records 10 -rounds 1",
 	} {
 		if err := run(strings.Fields(args + " -time 10ms")); err != nil {
 			t.Error(err)
@@ -154,7 +155,7 @@ func TestPagesHaveASectionForEachTableAndNoOther(t *testing.T) {
 func TestInvalidArgumentsAreRejected(t *testing.T) {
 	for _, args := range []string{
 		"other", "writes -rows 1", "reads -systems hashicorp", "reads -write -rows 1", "-time -1s", "join -state 0",
-		"-release -write", "-release -against ..", "capacity -write", "-records 0",
+		"-release -write", "-release -against ..", "capacity -write", "capacity -release", "upkeep -write", "-records 0",
 	} {
 		if _, err := (&bench{own: new(checkout)}).parse(strings.Fields(args)); err == nil {
 			t.Errorf("%q was accepted", args)
@@ -408,4 +409,33 @@ func TestEachDirectionOfEachLinkHasItsOwnRate(t *testing.T) {
 			t.Errorf("the packets arrive after %v s, want %v", arrivals, want)
 		}
 	})
+}
+
+func TestSnapshotWatchCountsEachLaterSnapshotOnce(t *testing.T) {
+	w := &snapshotWatch{dir: t.TempDir()}
+	group := filepath.Join(w.dir, "snapshots", "0000000000000001")
+	if err := os.MkdirAll(group, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	for _, step := range []struct {
+		file string
+		want snapshotActivity
+	}{
+		{"0000000000000009-00000001.snapshot", snapshotActivity{}},
+		{"check_hashes.tmp", snapshotActivity{}},
+		{"0000000000000010-00000002.tmp", snapshotActivity{hasBegun: true}},
+		{"check_hashes", snapshotActivity{}},
+		{"0000000000000010-00000002.snapshot", snapshotActivity{hasFinished: true}},
+		{"other", snapshotActivity{}},
+	} {
+		if err := os.WriteFile(filepath.Join(group, step.file), make([]byte, 100), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if got, err := w.poll(); err != nil || got != step.want {
+			t.Errorf("after %s: %+v, want %+v: %v", step.file, got, step.want, err)
+		}
+	}
+	if w.count.Load() != 1 || w.bytes != 100 {
+		t.Errorf("%d snapshots with %d bytes", w.count.Load(), w.bytes)
+	}
 }

@@ -86,7 +86,7 @@ func (b *bench) flags() *flag.FlagSet {
 	f.IntVar(&b.crowdClients, "clients", 1000, "number of clients (table crowd)")
 	f.IntVar(&b.objects, "objects", 100_000, "number of objects in a Python dict")
 	f.IntVar(&b.records, "records", 1_000_000, "number of records in a Go map, and in a table")
-	f.IntVar(&b.rounds, "rounds", 0, "number of rounds (table crashes; default: up to 20)")
+	f.IntVar(&b.rounds, "rounds", 0, "number of rounds (tables crashes and upkeep; default: up to 20)")
 	f.Usage = func() {
 		rows := [][]string{{"table", "rows", "systems"}}
 		for _, t := range slices.Concat(tables, unpublished) {
@@ -121,9 +121,11 @@ func (b *bench) parse(args []string) ([]table, error) {
 	if b.write && (b.rows != nil || b.systems != nil || b.before != nil || b.profiles != "" || b.turn != 0) {
 		return nil, errors.New("-write cannot be combined with -rows, -systems, -against, -release, -profile or -turn")
 	}
-	available := tables
-	if wanted != nil && !b.write && b.before == nil {
-		available = slices.Concat(tables, unpublished)
+	available := slices.Clone(tables)
+	for _, t := range unpublished {
+		if wanted != nil && !b.write && (b.before == nil || t.paired) {
+			available = append(available, t)
+		}
 	}
 	chosen, err := choose("table", available, wanted)
 	for i := 0; i < len(chosen) && err == nil; i++ {

@@ -243,5 +243,8 @@ var tables = []table{
 	{name: "join", once: measureJoin},
 }
 
-// unpublished tables run only if they are named, and without -write, -against or -release.
-var unpublished = []table{{name: "capacity", once: measureCapacity}}
+// unpublished tables run only if they are named, and without -write. Only those that are paired can compare two builds.
+var unpublished = []table{
+	{name: "capacity", once: measureCapacity},
+	{name: "upkeep", once: measureUpkeep, rows: upkeepRows, paired: true},
+}

@@ -37,6 +37,8 @@ type job struct {
 	Records           int                // of the fleet
 	Upgraded          bool               // the fleet's second release runs
 	Table, Disk       bool               // the fleet is in a table, and that is on disk
+	Indexes           int                // of the shop
+	Backup            string             // the file from which the shop starts
 }
 
 // turn is the answer of a worker.
@@ -84,6 +86,8 @@ func runWorker(argument string) error {
 		return j.serveFleet()
 	case "fleet-walks":
 		return j.walkFleet()
+	case "shop":
+		return j.serveShop()
 	}
 	t, err := j.open()
 	if err != nil {
