@@ -109,6 +109,11 @@ def _methods(program, shape, by_name):
     return oarlock.command(wrapper if by_name else put), oarlock.query(get), oarlock.command(make)
 
 
+def without_argument(text: str) -> str:
+    """Since 0.10.0, a caller's own error begins with the method and the argument."""
+    return re.sub(r"^TypeError: \w+\.\w+\(\w+\): ", "TypeError: ", text)
+
+
 class Calls:
     """A class with three methods for each type of a generated program: putN and getN take such a value, and makeN returns one."""
 
@@ -143,7 +148,7 @@ class Calls:
                 if not rare and rng.random() < 0.4:
                     value = edged(rng, self.program, value)
                 method, arguments = methods[f"put{number}"], rng.choice([(value,), (value, step * 99), (value, step * 99), (value, "one")])
-            encoded, command = outcome(method.encode_call, arguments, {}), None
+            encoded, command = without_argument(outcome(method.encode_call, arguments, {})), None
             if encoded.startswith(("b'", 'b"')):
                 command = method.encode_call(arguments, {})
                 other = pack({"Method": method.name, "Args": changed(rng, unpack(command)["Args"])})

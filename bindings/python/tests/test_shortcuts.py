@@ -12,7 +12,7 @@ from typing import Any, Optional
 
 import pytest
 from conftest import TIMEOUT, wait_until
-from generated_calls import OTHERS, Calls, as_query, changed, damaged, edged, execute, outcome
+from generated_calls import OTHERS, Calls, as_query, changed, damaged, edged, execute, outcome, without_argument
 from one_replica import OneReplica, holder, upgraded
 from test_msgpack import random_value
 
@@ -170,7 +170,7 @@ def test_writers_agree_with_the_converters_on_generated_types(seed):
         number = step % len(calls.shapes)
         method = get_model(calls.kind).methods[f"put{number}"]
         value = edged(calls.rng, calls.program, calls.program.value(calls.shapes[number], str(step), 0))
-        assert outcome(method.encode_call, (value,), {}) == outcome(general, method, value)
+        assert without_argument(outcome(method.encode_call, (value,), {})) == without_argument(outcome(general, method, value))
         assert outcome(method.write_answer, value) == outcome(general_answer, method, value)
 
 

@@ -5,6 +5,7 @@ They handle the usual values of common types themselves, and pass all others to 
 
 from __future__ import annotations
 
+import functools
 import inspect
 from collections.abc import Callable, Iterable, Sequence
 from types import FunctionType
@@ -39,14 +40,28 @@ def call_writer(head: bytes, arguments: Sequence[Field], positional: bool, bind:
     lines = [f"if named or len(arguments) != {len(values)}: {binding}" if positional else binding, f"{listed(values)} = arguments"]
     by_key = {}
     for field, value in zip(arguments, values):
-        lines += packers.packing_lines(field.type, value, 2)
-        by_key[field.key] = value  # If two arguments share a key, the later one supplies the value.
+        naming = f"except TypeError as error: raise {source.constant(functools.partial(_naming_argument, field))}(error)"
+        lines += "try:", *indented(packers.packing_lines(field.type, value, 2)), naming
+        by_key[field.key] = field, value  # If two arguments share a key, the later one supplies the value.
     pieces = [source.constant(head + pack_header("dict", len(by_key)))]
-    for key, value in by_key.items():
+    for key, (_, value) in by_key.items():
         pieces += source.constant(pack(key)), value
-    lines += packers.joining_lines(listed(pieces), "raise")
+    sent = [f"({source.constant(field)}, {value})" for field, value in by_key.values()]
+    lines += f"try: return b''.join({listed(pieces)})", "except TypeError: pass", f"raise {source.constant(_first_failure)}({listed(sent)})"
     write: Callable[[Values, dict[str, Any]], bytes] = source.function("write_call", "arguments, named", lines)
     return write
+
+
+def _naming_argument(argument: Field, error: Exception) -> Exception:
+    """Only a caller sees these errors. Those of the servers are replicated results, which must keep their texts."""
+    prefix = f"{argument.type.where}: "
+    if type(error) is TypeError and not str(error).startswith(prefix):
+        error.args = (f"{prefix}{error}",)
+    return error
+
+
+def _first_failure(pieces: Iterable[tuple[Field, Any]]) -> Exception:
+    return next(_naming_argument(argument, piece) for argument, piece in pieces if isinstance(piece, Exception))
 
 
 def _answer_lines(source: Source, result: Type, check: Optional[Convert]) -> list[str]:
