@@ -15,6 +15,7 @@ wanted="pytest==8.4.2 pytest-xdist==3.8.0 hypothesis==6.141.1 mypy==1.18.2 setup
 wanted="$wanted fastapi==0.128.0 uvicorn==0.39.0 httpx==0.28.1" # only for tests and examples: oarlock does not need them
 # No version of pydantic has wheels for all Pythons.
 wanted="$wanted pydantic==2.12.5;python_version<'3.15' pydantic==2.14.3;python_version>='3.15'"
+wanted="$wanted attrs==26.1.0" # only for tests
 wanted="$wanted ruff==0.17.5" # only for scripts/lint.sh
 wanted="$wanted griffe==1.14.0" # only for scripts/docs.sh
 wanted="$wanted pysyncobj==0.3.17" # only for bench/bindings
@@ -58,7 +59,7 @@ types() {
 
 # These files need most of the processor time, so the short part leaves them out.
 slow_files='checks|collections|collections_interrupts|dropped_data|durable|host|lifecycle|member_list|moving_in|mypy_plugin|pod|production|settings_file|shards|shortcuts|state_text|stops|table_early_writes|table_releases|table_servers|table_transactions|web_workers'
-slow_files="/test_($slow_files|replicated_(activation|calls|clusters|edits|errors|generated|habits|inactive|loose|loose_edits|mistakes|objects|ordinary|plain|properties|pydantic|released|restores|types|widening)).py"
+slow_files="/test_($slow_files|replicated_(activation|attrs|calls|clusters|edits|errors|generated|habits|inactive|loose|loose_edits|mistakes|objects|ordinary|plain|properties|pydantic|released|restores|types|widening)).py"
 # These test the wheel and the code in the documents.
 build_files='/test_(documents|project_readme|wheel).py'
 files() { (cd bindings/python && printf '%s\n' tests/test_*.py | grep -E "$@"); }

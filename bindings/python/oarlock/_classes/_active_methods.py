@@ -27,7 +27,7 @@ class ActiveMethod:
         self._labels = model.labels
         self._method = next((method for method in model.methods.values() if method.call.path == path), None)
         if self._method is not None:
-            self._call = schema.with_awaited(types.of(self._method.call))
+            self._call = schema.for_decoding(types.of(self._method.call))
             self._labels = {**{t.path: t.cls.__name__ for t in self._call.walk() if t.cls and (t.has_fields or t.members)}, **model.labels}
             self._complete = types.covers(self._call)
             self._decoders = {field.key: (field.name, decoder(field.type, Rules.CALL)) for field in self._call.fields}
@@ -62,7 +62,9 @@ class ActiveMethod:
         """Returns generated code by the head of its calls. It accepts only calls that ``execute`` would run with the same
         arguments. There is none unless the schema describes exactly this program's arguments."""
         method, schema, labels = self._method, self._schema, self._labels
-        if method is None or not self._complete or not schema.items.issuperset(items_of(self._call)) or not has_distinct_keys(method.call):
+        if method is None or not self._complete or not has_distinct_keys(method.call):
+            return {}
+        if any(" default=" not in item for item in set(items_of(self._call)) - schema.items):  # A usual call omits nothing.
             return {}
         find = method.owner.find if method.owner.attributes else None
         head, tail = method.call_head, b""

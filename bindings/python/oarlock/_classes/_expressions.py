@@ -49,6 +49,8 @@ class Inferred(NamedTuple):
 
     hints: tuple[Any, ...] = (Untyped(),)  # It has one of these types. An empty container has none, and so fits the others.
     make: Optional[abc.Callable[[], Any]] = None  # It returns the value if that is a constant.
+    is_default: bool = False  # The value needs no argument. Only warnings depend on this, and on ``factory``.
+    factory: Any = None  # What the expression calls without arguments.
 
 
 _MISSING = object()
@@ -99,7 +101,11 @@ class Scope:
         return self.names.get(node.id, _MISSING) if isinstance(node, ast.Name) and node.id not in self.variables else _MISSING
 
     def infer(self, node: ast.expr) -> Inferred:
-        return Inferred(self._hints(node), self._maker(node))
+        names = [inner for inner in ast.walk(node) if isinstance(inner, ast.Name) and not self.is_self(inner)]
+        used = {name.id for name in names} - {name.id for name in names if isinstance(name.ctx, ast.Store)}
+        is_default = all(self.variables[name].is_default for name in used & self.variables.keys())
+        factory = self.resolve(node.func) if isinstance(node, ast.Call) and not node.args and not node.keywords else None
+        return Inferred(self._hints(node), self._maker(node), is_default, factory)
 
     def _hints(self, node: ast.expr) -> tuple[Any, ...]:
         if isinstance(node, ast.Name) and node.id in self.variables:

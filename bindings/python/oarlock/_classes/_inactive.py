@@ -12,14 +12,15 @@ import threading
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from typing import Any
+from typing import Any, Optional
 
 from .._locks import Mutex
-from .._values._codecs import initial_value
+from .._values._codecs import empty_value, initial_value
+from .._values._empty_fields import collecting, is_default
 from .._values._objects import RESOURCES, attributes_of
 from .._values._records import FIELDS_SET, MODEL_SLOTS, ModelRecord, watched_fields
 from .._values._state import Writer
-from .._values._types import SCALARS, Type, default_of
+from .._values._types import SCALARS, Field, Type, default_of
 from ._ordinary_classes import is_ordinary
 
 _lock = Mutex()  # The servers of one process share their classes.
@@ -40,7 +41,7 @@ def nested_initial_values(root: Type, types: list[Type]) -> dict[str, dict[str, 
         names = t.inactive.difference(code.co_names if code else ())
         for field in declared[t.path].fields:
             if t.path != root.path and field.name in names and not field.omissible:
-                with suppress(Exception):  # A factory may work only inside a command. The value then counts as unknown.
+                with suppress(Exception), collecting():  # A factory may work only inside a command. The value then counts as unknown.
                     found[t.path][field.name] = initial_value(field)
     return found
 
@@ -145,6 +146,14 @@ def inactive_values(t: Type, instance: Any) -> dict[str, Any]:
     return {name: own[name] for name in t.inactive if name in own}
 
 
+def _is_unwritten(field: Optional[Field], value: Any) -> bool:
+    """An inactive field of attrs has its default if a command has created the object, and is empty after a restore."""
+    if field is None or field.declared is None:
+        return False
+    with collecting():
+        return is_default(field.declared, value) or _is_equal(value, empty_value(field.type))
+
+
 class InactiveWrites:
     """The positions at which inactive values hold data, and those at which such data was discarded. They are notes and
     not problems, because a program may fill a new field in existing commands, and need only the later values."""
@@ -157,9 +166,12 @@ class InactiveWrites:
         """Compares objects with their initial values. ``unchanged`` holds the fingerprints with which the outermost
         object began, because its constructor may give another value each time."""
         settled = set(self.written)
+        offered = {(t.cls, field.name): field for t in root.walk() for field in t.fields if field.offered}
         for t, instance, initial in objects:
             for name, value in inactive_values(t, instance).items():
                 if name not in initial or _is_equal(value, initial[name]) or (where := f"{t.where}.{name}") in settled:
+                    continue
+                if any(_is_unwritten(offered.get((base, name)), value) for base in t.cls.__mro__):
                     continue
                 fingerprint = Writer(root, {}).fingerprint(value)
                 if not fingerprint:  # A lock or a function holds no data, but a defaultdict with a lambda does.

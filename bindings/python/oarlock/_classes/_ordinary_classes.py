@@ -15,10 +15,11 @@ import typing
 from collections.abc import Callable, Iterable
 from typing import Any, Optional, Union
 
+from .._values import _attrs
 from .._values._hints import annotations_of, local_advice
 from .._values._objects import RESOURCES
-from .._values._records import Declared, copied
-from .._values._types import Layout, unannotated
+from .._values._records import Declared, DeclaredDefault, Obstacle, copied
+from .._values._types import Layout, Type, unannotated
 from ._expressions import Inferred, Scope, Untyped, evaluate, hint_of, names_in_class
 from ._source import definition_of
 
@@ -73,6 +74,7 @@ class _Constructor:
         self.attributes: dict[str, Inferred] = {}
         self.annotations: dict[str, Any] = {}
         self.read: set[str] = set()  # The constructor may fill these attributes after it has assigned them.
+        self.assigned_by_hand: set[str] = set()  # Code that attrs has not written assigns these.
         self.without_source: list[str] = []
         self._enter(*_member(self._bases, "__init__"), [], {}, True)
 
@@ -97,7 +99,7 @@ class _Constructor:
                 hints = evaluate(annotations[name], scope.names), *only_none
             elif hints == only_none:
                 hints = (Untyped(),)
-            scope.variables[name] = Inferred(hints, value.make)
+            scope.variables[name] = value._replace(hints=hints)
         self.read |= _own_attributes(scope, definition, ast.Load)
         self._entered.append(method)
         self._visit_all(scope, definition.body, runs)
@@ -135,7 +137,7 @@ class _Constructor:
 
     def _store(self, scope: Scope, target: ast.AST, value: Inferred, runs: Optional[bool], annotation: Any = None) -> None:
         if annotation is not None:
-            value = Inferred((annotation,), value.make)
+            value = value._replace(hints=(annotation,))
         if isinstance(target, ast.Name):
             _merge(scope.variables, target.id, value, runs)
         elif isinstance(target, ast.Attribute) and scope.is_self(target.value):
@@ -150,6 +152,8 @@ class _Constructor:
             self._enter(owner, member.fset, [value], {}, runs)
         else:
             _merge(self.attributes, name, value, runs)
+            if not _attrs.is_generated(self._entered[-1]):
+                self.assigned_by_hand.add(name)
 
     def _visit_call(self, scope: Scope, call: ast.Call, runs: Optional[bool]) -> None:
         if not isinstance(call.func, ast.Attribute):
@@ -173,7 +177,8 @@ class _Constructor:
 
 def _merge(values: dict[str, Inferred], name: str, new: Inferred, runs: Optional[bool]) -> None:
     old = values.get(name, Inferred(()))
-    values[name] = Inferred(old.hints + new.hints, {True: new.make, False: old.make, None: None}[runs])
+    either = Inferred(is_default=old.is_default or new.is_default)
+    values[name] = {True: new, False: old, None: either}[runs]._replace(hints=old.hints + new.hints)
 
 
 def _assigned_on_self(cls: type) -> set[str]:
@@ -207,7 +212,7 @@ def _with_class_value(cls: type, name: str, assigned: Optional[Inferred]) -> Inf
         return assigned or Inferred()
     if assigned is None and type(member).__hash__ is None:
         raise TypeError(f" needs an initial value for each instance: add `self.{name} = ...` to __init__")
-    hints, make = assigned or Inferred((hint_of(member),))
+    hints, make, *_ = assigned or Inferred((hint_of(member),))
     return Inferred((*hints, type(None)) if member is None else hints, make or (lambda: member))
 
 
@@ -235,14 +240,28 @@ def layout_of(cls: Any, local: frozenset[str], known: dict[str, type]) -> Option
         if name in local:
             layout.local[name] = None if name in constructor.read else constructor.attributes.get(name, Inferred()).make
         elif not is_computed and typing.ClassVar not in (hint, typing.get_origin(hint)):
-            _add_attribute(layout, name, hint, constructor.attributes.get(name))
+            _add_attribute(layout, name, hint, constructor)
     return layout
 
 
-def _add_attribute(layout: Layout, name: str, hint: Any, assigned: Optional[Inferred]) -> None:
-    where, make = f"{layout.cls.__name__}.{name}", None
+def _declared_default(cls: Any, name: str, constructor: _Constructor) -> Optional[DeclaredDefault]:
+    """Takes a field for which the source shows no constant. Returns None if its value comes from a required argument."""
+    attribute, assigned = _attrs.attributes_with_defaults(cls).get(name), constructor.attributes.get(name, Inferred())
+    if attribute is None:
+        return DeclaredDefault(cls, Obstacle.NOT_CONSTANT, factory=assigned.factory) if assigned.is_default else None
+    if name in constructor.assigned_by_hand or not _attrs.is_generated(cls.__init__):
+        return DeclaredDefault(cls, Obstacle.NOT_CONSTANT)
+    if (make := _attrs.constant_default(attribute)) is not None:
+        return DeclaredDefault(cls, Obstacle.NOT_IN_SCHEMA, functools.partial(copy_constant, make))
+    if attribute.converter is not None:
+        return DeclaredDefault(cls, Obstacle.CONVERTED)
+    return DeclaredDefault(cls, Obstacle.NOT_CONSTANT, factory=_attrs.factory_of(attribute))
+
+
+def _add_attribute(layout: Layout, name: str, hint: Any, constructor: _Constructor) -> None:
+    where, make, assigned = f"{layout.cls.__name__}.{name}", None, constructor.attributes.get(name)
     try:
-        hints, make = _with_class_value(layout.cls, name, assigned)
+        hints, make, *_ = _with_class_value(layout.cls, name, assigned)
         if (make is not None and isinstance(make(), RESOURCES)) or any(other in RESOURCES for other in (hint, *hints)):
             layout.local[name] = make
             if make is None:
@@ -254,4 +273,17 @@ def _add_attribute(layout: Layout, name: str, hint: Any, assigned: Optional[Infe
     except TypeError as error:
         layout.refusals.append(f"{where}{error}")
         hint = Any
-    layout.fields.append(Declared(name, hint, None if make is None else functools.partial(copy_constant, make)))
+    if make is None:
+        layout.fields.append(Declared(name, hint, declared=_declared_default(layout.cls, name, constructor)))
+    else:
+        layout.fields.append(Declared(name, hint, functools.partial(copy_constant, make)))
+
+
+def unannotated_attributes(types: Iterable[Type]) -> list[str]:
+    """Explains each attribute of attrs that is not a field. The source does not show those of a frozen class, for example."""
+    found = {f"{t.cls.__name__}.{name}" for t in types if t.layout for name in _attrs.attribute_names(t.cls) if name not in t.keys and name not in t.local}
+    return [
+        f"{where} has no annotation, so it is not a field: a call or a row refuses it, and older objects do not get its default. Annotate it. "
+        "If the state of a cluster already has it, give the field a new name, and fill it in a migration"
+        for where in sorted(found)
+    ]

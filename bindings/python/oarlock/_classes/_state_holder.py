@@ -9,12 +9,13 @@ from typing import Any, Optional
 
 from .._running import Group
 from .._values import _state
+from .._values._empty_fields import PostponedWarnings
 from .._values._factories import Factories
 from .._values._generated_writer import GeneratedWriter
 from .._values._hints import FIELD_DISCARDS, local_advice
-from .._values._objects import settings_of
+from .._values._objects import attributes_of, settings_of
 from .._values._schema import STRICT_ITEM, Schema
-from .._values._types import Type
+from .._values._types import SCALARS, Type
 from ._inactive import InactiveWrites
 from ._replicated import Model
 from ._snapshots import decode_snapshot, encode_snapshot, require_legacy_types
@@ -45,6 +46,7 @@ class StateHolder:
         self._problems: dict[str, list[str]] = {}  # The keys are the steps that find them.
         self._warned: set[str] = set()
         self._inactive_writes = InactiveWrites()
+        self._empty_fields = PostponedWarnings()
 
     @property
     def _generates(self) -> bool:
@@ -70,6 +72,12 @@ class StateHolder:
         except _state.Unstorable:
             return False
         return True
+
+    def _attributes_may_share(self) -> bool:
+        """Reports whether a Writer must see every value, to tell whether an unchanged attribute shares one with a field."""
+        own = attributes_of(self.state)
+        names = own.keys() - self._fields.keys.keys() - self._fields.local - self._fields.inactive
+        return any(self._initial.get(name) and type(own[name]) not in SCALARS for name in names)
 
     def _copy_fields(self, fields: Type, lists_objects: bool = False) -> tuple[_state.Writer, _state.Written, Optional[Type]]:
         """Returns what a snapshot with these fields would hold, even if it could not be stored, and the ``active`` type for

@@ -16,7 +16,7 @@ from .._values._after_restore import marked_names
 from .._values._forms import Form
 from .._values._generator import key_type, own_fields
 from .._values._objects import attributes_of
-from .._values._records import EXTRA
+from .._values._records import EXTRA, Obstacle
 from .._values._schema import ProgramMismatch, Schema, items_of
 from .._values._types import LOOSE, SCALARS, Field, Type
 from ._index_order import EARLIER_NAMES, INDEXED_NAMES, LATER_CLASSES, can_be_indexed
@@ -50,7 +50,8 @@ class Declaration:
         names = ",".join(part.kind for part in self._key_parts)
         self.kind = f"table[tuple[{names}]]" if self.key.fixed else f"table[{names}]"
         self.fields = {inner.type.path: inner for t in self.row.walk() for inner in t.fields}
-        self._items = frozenset(item for item in (f"{self.path} {self.kind}", *items_of(self.row)) if " attribute=" not in item)
+        row_items = (item for item in items_of(self.row) if " attribute=" not in item and " default=" not in item)
+        self._items = frozenset((f"{self.path} {self.kind}", *row_items))
         self.indexes: tuple[Names, ...] = ()  # Only a new state has them, so ``require_new_tables`` sets them.
 
     def indexed_fields(self, names: Names, in_command: bool = False) -> list[Field]:
@@ -83,11 +84,11 @@ class Declaration:
         shape, found = Shape(self._items, dict.fromkeys(sorted(self.fields))), {}
         writers, readers = Writers(shape, lambda field, value: None), Readers(shape, lambda field: None)
         for path, field in self.fields.items():
-            if field.default is not None and _is_constant(field):
+            if (default := field.default or field.offered) is not None and _is_constant(field):
                 write = writers.of(field.type)
                 # The depth excludes an instance of an enclosing class, whose columns may have another order in the group.
                 with contextlib.suppress(TypeError):
-                    if len(data := write(field.default(), DEPTH_MAX)) <= DEFAULT_BYTES_MAX:
+                    if len(data := write(default(), DEPTH_MAX)) <= DEFAULT_BYTES_MAX:
                         found[path] = Default(data, write, readers.of(field.type))
         return found
 
@@ -110,6 +111,7 @@ class Declaration:
             raise ProgramMismatch(
                 f"{field.type.where} was added to the rows of a Table, so all servers need the same value for the older rows: "
                 f"give it a constant default of its type, with at most {DEFAULT_BYTES_MAX} bytes. A factory can only be a class such as list"
+                + (", and so can a converter" if field.declared and field.declared.obstacle is Obstacle.CONVERTED else "")
             )
 
     def _explain(self, item: str) -> str:

@@ -7,6 +7,7 @@ because that code may read a clock. This module never imports pydantic.
 from __future__ import annotations
 
 import copy
+import enum
 import functools
 import sys
 import typing
@@ -19,6 +20,26 @@ from ._hints import qualifiers
 Keys = Mapping[str, str]  # The keys of the fields in calls, by name. Inactive fields may be absent.
 
 
+class Obstacle(enum.Enum):
+    """Why a new field does not get its default. _empty_fields.py explains each."""
+
+    NOT_ACTIVE = enum.auto()
+    NOT_IN_SCHEMA = enum.auto()
+    NOT_CONSTANT = enum.auto()
+    CONVERTED = enum.auto()
+    WRONG_TYPE = enum.auto()
+    UNDECLARED_CLASS = enum.auto()
+
+
+class DeclaredDefault(NamedTuple):
+    """A default that a new field does not simply get (design/python.md#attrs)."""
+
+    owner: type
+    obstacle: Obstacle
+    make: Optional[Callable[[], Any]] = None  # It is set for a constant of attrs, which a schema can make usable.
+    factory: Any = None  # What the class calls without arguments, if that is known.
+
+
 class Declared(NamedTuple):
     """A field as its class declares it."""
 
@@ -27,6 +48,7 @@ class Declared(NamedTuple):
     default: Optional[Callable[[], Any]] = None  # It returns an equal value on every server.
     omissible: bool = False  # An instance may lack the field.
     suffix: str = ""  # It follows the key, which otherwise has no underscore.
+    declared: Optional[DeclaredDefault] = None  # It is set only without a ``default``.
 
 
 class Record:
@@ -116,14 +138,18 @@ class ModelRecord(Record):
 
     def fields(self) -> list[Declared]:
         self.cls.model_rebuild(raise_errors=False)  # It resolves the names of classes that were defined later.
-        found = [Declared(name, info.annotation, _constant_default(info)) for name, info in self.cls.model_fields.items()]
+        found = [Declared(name, info.annotation, _constant_default(info), declared=self._factory(info)) for name, info in self.cls.model_fields.items()]
         hints = typing.get_type_hints(self.cls) if self.cls.__private_attributes__ else {}
         for name, info in self.cls.__private_attributes__.items():
             default = _constant_default(info)
-            found.append(Declared(name, hints.get(name, Any), default, default is None and info.default_factory is None, "_"))
+            found.append(Declared(name, hints.get(name, Any), default, default is None and info.default_factory is None, "_", self._factory(info)))
         if self.cls.model_config.get("extra") == "allow":
             found.append(Declared(EXTRA, dict[str, Any], dict, suffix="__"))
         return [*found, Declared(FIELDS_SET, list[str], omissible=True, suffix="__")]
+
+    def _factory(self, info: Any) -> Optional[DeclaredDefault]:
+        is_unusable = info.default_factory is not None and _constant_default(info) is None
+        return DeclaredDefault(self.cls, Obstacle.NOT_CONSTANT, factory=info.default_factory) if is_unusable else None
 
     def values(self, instance: Any, keys: Keys) -> dict[str, Any]:
         # A watcher must notice this read only if the values tell whether one of its fields is set.

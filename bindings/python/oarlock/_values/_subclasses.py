@@ -10,6 +10,8 @@ from collections.abc import Mapping
 from typing import Any, Optional
 
 from ._codecs import initial_value
+from ._empty_fields import is_default
+from ._records import Obstacle
 from ._types import Field, Layout, Type, set_by_post_init, untyped_fields
 
 
@@ -59,6 +61,10 @@ def with_moved(root: Type, own: Mapping[str, set[str]]) -> Type:
     return root if moved == root.moved else root.map(lambda t: dataclasses.replace(t, moved=moved))
 
 
+def _inherits_default(field: Field, inherited: Field) -> bool:
+    return field.declared is not None and inherited.offered is not None and is_default(field.declared, inherited.offered())
+
+
 class Subclasses(dict[type, Type]):
     """Maps each such class to a type, in which inherited fields are active, renamed or dropped as in the declared base
     class. Its path is empty, because it is not in the schema. Only its own fields can be ``constant``."""
@@ -84,12 +90,14 @@ class Subclasses(dict[type, Type]):
             name, default, constant = field.name, field.default, field.constant
             if name in inactive:
                 continue
+            unusable = field.declared._replace(obstacle=Obstacle.UNDECLARED_CLASS) if field.declared and field.offered else field.declared
             if default is None and field.init and name in inherited:
-                default = functools.partial(initial_value, inherited[name])
+                is_overridden = unusable is not None and not _inherits_default(field, inherited[name])
+                default = functools.partial(initial_value, inherited[name]._replace(declared=unusable, agreed=None) if is_overridden else inherited[name])
             stored = name if base.first_name(name) in own else base.first_name(name)
             constant = name in own and (constant or default in (set, collections.deque, collections.Counter))
             t = Type("any", inherited[name].type.path if name in inherited else "", f"{cls.__name__}.{name}")
-            fields.append(Field(name, stored, stored, t, default, constant, field.init))
+            fields.append(Field(name, stored, stored, t, default, constant, field.init, declared=unusable))
         local = base.local if layout is None else base.local.union(layout.local)
         if base.layout is not None and layout is None:  # Only __post_init__ can give a dataclass the locals of its base.
             base = dataclasses.replace(base, constructed=hasattr(cls, "__post_init__"))

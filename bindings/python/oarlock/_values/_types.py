@@ -11,9 +11,10 @@ import inspect
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, Optional
 
+from . import _attrs
 from ._forms import DECLARED_FORMS, FORMS, Form
 from ._hints import annotations_of
-from ._records import Declared, Record
+from ._records import Declared, DeclaredDefault, Record
 
 SCALARS = frozenset((int, float, str, bytes, bool, type(None)))
 KEYS = (str, int, bytes)
@@ -43,6 +44,13 @@ class Field(NamedTuple):
     constant: bool = True  # The default is known to be the same at each use.
     init: bool = True
     omissible: bool = False  # A value may lack the field, and then gets no default.
+    declared: Optional[DeclaredDefault] = None  # What the class declares, if there is no ``default``.
+    agreed: Optional[Callable[[], Any]] = None  # The default that the active schema has for such a field.
+
+    @property
+    def offered(self) -> Optional[Callable[[], Any]]:
+        """The default of attrs that the program's schema has an item for."""
+        return None if self.declared is None else self.declared.make
 
 
 class Layout(NamedTuple):
@@ -124,7 +132,7 @@ class Type:
         is_frozen_dataclass = getattr(inspect.getattr_static(self.cls, "__dataclass_params__", None), "frozen", False)
         config = inspect.getattr_static(self.cls, "model_config", None)  # Outside pydantic, that can be any field or method.
         is_frozen_model = isinstance(config, dict) and config.get("frozen")
-        return bool(is_frozen_dataclass or is_frozen_model) or issubclass(self.cls, tuple)
+        return bool(is_frozen_dataclass or is_frozen_model) or issubclass(self.cls, tuple) or _attrs.is_frozen(self.cls)
 
     @property
     def is_validated(self) -> bool:
@@ -177,6 +185,11 @@ class Type:
         outer = (t.target for t in self.walk() if t.target is not None and len(t.target.path) < len(self.path))
         held = (member for t in self.walk() if t.classes is not None for member in t.classes.union.inner)
         return tuple({t.cls for t in (*self.walk(), *held) if t.layout is not None}.union(*(t.ordinary_classes for t in outer)))
+
+    @functools.cached_property
+    def inner_classes(self) -> frozenset[type]:
+        """The classes with fields at the positions inside this type."""
+        return frozenset((t.target or t).cls for t in self.walk() if (t.target or t).has_fields and t is not self)
 
     @property
     def fixed(self) -> bool:
@@ -288,7 +301,7 @@ def has_form(hint: Any) -> bool:
 def untyped_fields(cls: type, layout: Optional[Layout]) -> list[Field]:
     """Returns the fields of a dataclass or an ordinary class, without their keys and types."""
     if layout is not None:
-        return [Field(field.name, "", "", ANY, field.default) for field in layout.fields]
+        return [Field(field.name, "", "", ANY, field.default, declared=field.declared) for field in layout.fields]
     return [Field(field.name, "", "", ANY, *default_of(field), field.init) for field in dataclasses.fields(cls)]
 
 

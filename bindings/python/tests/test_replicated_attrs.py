@@ -1,0 +1,267 @@
+"""Classes of attrs work like dataclasses, and a new field that cannot get its default causes a warning.
+test_replicated_released compares them with the last release that did not read their defaults."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import dataclasses
+import io
+import uuid
+import warnings
+from collections.abc import Iterator
+from typing import Any, Optional
+
+import attr
+import attrs
+import pydantic
+import pytest
+from conftest import SEED
+from one_replica import OneReplica, holder, snapshot_of, start
+from released_attrs import execute, releases_of, replica_of
+
+import oarlock
+from oarlock.collections import Set
+
+
+@contextlib.contextmanager
+def recorded() -> Iterator[list[str]]:
+    """Yields a list that grows with each warning."""
+    texts: list[str] = []
+    with warnings.catch_warnings():
+        warnings.simplefilter("always")
+        warnings.showwarning = lambda text, *_: texts.append(str(text))
+        yield texts
+
+
+def bank_of(account: Any, container: Any = dict) -> Any:
+    def put(self: Any, given: Any) -> Any:
+        self.accounts[given.name] = given
+        return given
+
+    put.__annotations__ = {"given": account, "return": account}
+    fields = [("accounts", container[str, account], dataclasses.field(default_factory=container))]
+    return oarlock.replicated(strict=True)(dataclasses.make_dataclass("Bank", fields, namespace={"put": oarlock.command(put)}))
+
+
+def account_with(hint: Any = None, declared: Any = None, **body: Any) -> Any:
+    """Returns a class with a name, and with the field ``added`` if that has a type."""
+    hints = {"name": str} if hint is None else {"name": str, "added": hint}
+    return attrs.define(type("Account", (), {"__annotations__": hints, **({} if hint is None else {"added": declared}), **body}))
+
+
+def rolling_out(new: Any, old: Any = None, container: Any = dict) -> OneReplica:
+    """Returns a server with a new class, under the schema of the old one. It has restored the account "ada"."""
+    old = old or account_with()
+    client = OneReplica(bank_of(old, container))
+    with client.connect() as bank:
+        bank.put(old(name="ada"))
+    client.replica = start(oarlock.Replica(bank_of(new, container)), client.replica.schema(), source=client.replica)
+    return client
+
+
+def activate(client: OneReplica) -> Any:
+    client.replica.change_schema(client.replica.schema())
+    return client.replica.state.accounts["ada"]
+
+
+@pytest.mark.seeded
+@pytest.mark.parametrize("number", range(40 if SEED else 8))
+def test_older_objects_equal_new_ones_if_the_schema_has_the_defaults_and_are_empty_otherwise(number: int) -> None:
+    for has_items in (True, False):
+        releases = releases_of(1000 * SEED + number)
+        with recorded() as texts:
+            old = replica_of(releases.first)
+            execute(old, "create", Name="ada")
+            data, items = snapshot_of(old), old.schema()
+            replica = start(replica_of(releases.second), items)
+            replica.restore(io.BytesIO(data))
+            replica.change_schema([item for item in replica.schema() if has_items or " default=" not in item])
+        expected, state = releases.account(name="ada"), replica.state
+        for name, empty in releases.empty.items():
+            wanted = getattr(expected, name) if has_items else empty
+            assert [getattr(each, name) for each in (*state.accounts.values(), *state.other)] == [wanted] * 3
+            assert any(f"Account.{name} is new" in text for text in texts) == (wanted != getattr(expected, name))
+        assert replica._inspection()["notes"] == []
+        assert not has_items or not [text for text in texts if " is new" in text]
+
+
+@pytest.mark.parametrize("container", [dict, oarlock.Table])
+@pytest.mark.parametrize(
+    "hint, declared",
+    [
+        (bool, True), (int, attrs.field(default="5", converter=int)), (Optional[list[int]], attrs.Factory(list)), (Set, attrs.Factory(Set)),
+        (collections.Counter[str], attrs.field(factory=collections.Counter, validator=attrs.validators.max_len(3))),
+    ],
+)  # fmt: skip
+def test_a_new_field_gets_its_default_in_the_state_and_from_an_older_caller(container: Any, hint: Any, declared: Any) -> None:
+    old, new = account_with(), account_with(hint, declared)
+    with recorded() as texts:
+        client = rolling_out(new, old, container)
+        assert activate(client) == new("ada")
+        with client.connect() as bank:
+            bank.put(old("bob"))
+    accounts = client.replica.state.accounts
+    assert accounts["bob"] == new("bob") and texts == []
+    assert hint in (bool, int) or accounts["bob"].added is not accounts["ada"].added
+
+
+def test_a_loose_field_gets_its_container() -> None:
+    new = account_with(list, attrs.field(factory=list, validator=attrs.validators.max_len(3)))
+    assert activate(rolling_out(new)) == new("ada")
+
+
+def test_a_newer_caller_omits_a_default_and_gets_it_in_the_result() -> None:
+    new, client = account_with(bool, True), OneReplica(bank_of(account_with()))
+    with oarlock.connect(bank_of(new), client) as bank:
+        assert bank.put(new("ada")) == new("ada")
+        pytest.raises(oarlock.RejectedError, bank.put, new("ada", False))
+
+
+def test_a_replay_takes_the_default_from_the_schema_and_not_from_a_later_program() -> None:
+    items = oarlock.Replica(bank_of(account_with(int, 100))).schema()
+    for later in (account_with(int, 200), account_with(int, attrs.field())):
+        client = rolling_out(later)
+        client.replica.change_schema(items)
+        assert client.replica.state.accounts["ada"].added == 100
+
+
+def test_a_default_that_comes_after_its_field_changes_no_object() -> None:
+    with recorded() as texts:
+        client = rolling_out(account_with(int, 100))
+        client.replica.change_schema([item for item in client.replica.schema() if " default=" not in item])
+        assert activate(client).added == 0
+    assert ["Account.added is new, and older objects get 0" in text and "0.9.0" in text for text in texts] == [True]
+
+
+def test_an_inactive_field_is_empty_and_warns_once_a_method_could_read_it() -> None:
+    old = account_with()
+    with recorded() as texts:
+        client = rolling_out(account_with(bool, True), old)
+        assert (client.replica.state.accounts["ada"].added, texts) == (False, [])
+        with client.connect() as bank:
+            bank.put(old("bob"))
+    assert ["Account.added" in text and "not active yet" in text for text in texts] == [True]
+    assert activate(client).added is True
+
+
+def test_decoding_runs_no_converter_validator_or_factory() -> None:
+    runs: list[Any] = []
+
+    def convert(value: int) -> int:
+        runs.append(value)
+        return value + 1
+
+    for container in (dict, oarlock.Table):
+        account = account_with(int, attrs.field(factory=lambda: convert(0), converter=convert, validator=lambda *_: convert(0)))
+        given = account("ada", 1)
+        runs.clear()
+        client = OneReplica(bank_of(account, container))
+        with client.connect() as bank:
+            assert bank.put(given) == given
+        client.restart()
+        assert (client.replica.state.accounts["ada"], runs) == (given, [])
+
+
+class Ticket:
+    def __init__(self, name: str) -> None:
+        self.name = name
+
+
+def ticket_with_an_id() -> Any:
+    class Ticket:
+        def __init__(self, name: str, required: int) -> None:
+            self.name, self.given, self.next = name, required, required + 1
+            self.added: uuid.UUID = uuid.uuid4()
+
+    return Ticket
+
+
+def model_with(**fields: Any) -> Any:
+    return pydantic.create_model("Account", name=(str, ...), **fields)
+
+
+def double(self: Any) -> None:
+    self.added = 2 * len(self.name)
+
+
+UNUSABLE: dict[str, Any] = {
+    "a factory": (lambda: account_with(uuid.UUID, attrs.Factory(uuid.uuid4)), account_with, "may differ between servers"),
+    "a factory with self": (lambda: account_with(int, attrs.Factory(lambda self: 1, takes_self=True)), account_with, "may differ between servers"),
+    "a converter": (lambda: account_with(int, attrs.field(default=1, converter=lambda n: n + 1)), account_with, "run no converter"),
+    "another type": (lambda: account_with(int, "many"), account_with, "does not have the type"),
+    "post_init": (lambda: account_with(int, 1, __attrs_post_init__=double), account_with, "may differ between servers"),
+    "an ordinary class": (ticket_with_an_id, lambda: Ticket, "may differ between servers"),
+    "pydantic": (lambda: model_with(added=(uuid.UUID, pydantic.Field(default_factory=uuid.uuid4))), model_with, "may differ between servers"),
+}
+
+
+@pytest.mark.parametrize("case", UNUSABLE)
+def test_a_default_that_cannot_be_used_causes_one_warning_that_names_the_field(case: str) -> None:
+    new, old, reason = UNUSABLE[case]
+    with recorded() as texts:
+        assert activate(rolling_out(new(), old())).added in (0, uuid.UUID(int=0))
+    assert [".added is new" in text and reason in text for text in texts] == [True]
+
+
+def test_a_factory_that_gives_the_empty_value_causes_no_warning() -> None:
+    with recorded() as texts:
+        assert not activate(rolling_out(model_with(added=(Set, pydantic.Field(default_factory=Set))), model_with())).added
+    assert texts == []
+
+
+def test_a_row_refuses_a_new_field_with_a_converter() -> None:
+    with pytest.raises(RuntimeError, match="and so can a converter"):
+        rolling_out(account_with(int, attrs.field(default=1, converter=lambda n: n + 1)), container=oarlock.Table)
+
+
+def test_a_new_field_of_a_subclass_that_no_annotation_names_causes_a_warning(monkeypatch: pytest.MonkeyPatch) -> None:
+    account, data = account_with(), b""
+    with recorded() as texts:
+        for body in ({}, {"__annotations__": {"age": int}, "age": 5}):
+            child = attrs.define(type("Child", (account,), {**body, "__module__": __name__}))
+            monkeypatch.setitem(globals(), "Child", child)
+            replica = oarlock.Replica(bank_of(account))
+            replica.state.accounts["ada"] = child("ada")
+            data = data or snapshot_of(replica)
+            replica.restore(io.BytesIO(data))
+    assert ["Child.age is new" in text and "no annotation names" in text for text in texts] == [True]
+
+
+@attrs.frozen
+class Seat:
+    _row: int
+    letter: str = "A"
+
+
+def test_a_frozen_class_can_be_a_key() -> None:
+    client = OneReplica(holder(dict[Seat, str], {}))
+    with client.connect() as seats:
+        assert seats.put({Seat(1): "ada"}) == {Seat(1): "ada"}
+        client.restart()
+        assert seats.get() == {Seat(1): "ada"}
+
+
+@pytest.mark.parametrize("options", [{"unsafe_hash": True}, {"frozen": True, "eq": False}, {"frozen": True, "cache_hash": True}])
+def test_a_class_whose_copy_would_not_find_its_entry_is_not_a_key(options: dict[str, bool]) -> None:
+    key = attrs.define(type("Key", (), {"__annotations__": {"row": int}}), **options)
+    with pytest.raises(TypeError, match="the keys of a dict must be"):
+        holder(dict[key, str], {})
+
+
+def test_a_property_with_such_keys_stays_outside_the_schema() -> None:
+    class Plane:
+        def __init__(self) -> None:
+            self.notes = []  # A loose field allows all types that 0.9.0 supports in a property.
+
+        @property
+        @oarlock.query
+        def seats(self) -> dict[Seat, str]:
+            return {}
+
+    assert not [item for item in oarlock.Replica(oarlock.replicated(Plane)).schema() if "seats" in item or "Seat" in item]
+
+
+def test_an_attribute_that_is_not_a_field_causes_a_warning() -> None:
+    with pytest.warns(RuntimeWarning, match=r"Point\.x has no annotation"):
+        holder(list[attr.make_class("Point", ["x"], frozen=True)], [])
