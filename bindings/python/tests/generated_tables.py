@@ -19,8 +19,10 @@ import uuid
 from collections.abc import Iterator
 from typing import Any, Optional, Union
 
+import attrs
 import pydantic
 import pytest
+from constructor_shapes import SHAPES
 from generated_classes import PLAIN, SCALARS, Access, Colour, Member, Record
 
 import oarlock
@@ -308,7 +310,10 @@ class Program(Oracle):
         self._classes: dict[Record, Any] = {}
         self._renamed = {table.first_name: self._name(table) for table, _ in self.tables.values()}
         fields: list[Any] = [(f"other{n}", int, 0) for n in range(generation // 2 + 1)]
-        fields.append(("journal", list[int], dataclasses.field(default_factory=list)))
+        rng = random.Random(f"{[member.first_name for member in tables[0][0].shape.members]} {generation}")
+        constructor = rng.choice(SHAPES) if rng.random() < 0.7 else None
+        # A restore would pass the journal to the constructor, which would then count it before after_restore does.
+        fields.append(("journal", list[int], dataclasses.field(default_factory=list, init=constructor is None)))
         generic: Any = oarlock.Table
         for table, classes in self.tables.values():
             key = classes[0] if len(classes) == 1 else CONTAINERS["tuple"][tuple(classes)]
@@ -321,17 +326,31 @@ class Program(Oracle):
         def run(state: Any, name: str, seed: int, active: int, spoils: bool = False) -> str:
             if generation % 2 and seed % 3 == 0:  # A release may read more rows than another.
                 list(getattr(state, self._renamed["main"]).values())
-            result = self.run(state, name, seed, active) if name in self.tables else ""
+            try:
+                result = self.run(state, name, seed, active) if name in self.tables else ""
+            finally:
+                if constructor is not None:
+                    state.tally.clear()
+                    state.count()
             if spoils:
                 self._spoil(state)
             return result
 
         def show(state: Any) -> list[str]:
+            assert constructor is None or dict(state.tally) == collections.Counter(state.journal), constructor.__name__
             return self.show(state)
 
-        kind = dataclasses.make_dataclass("State", fields, namespace={"run": oarlock.command(run), "show": oarlock.query(show)})
+        def count(state: Any) -> None:
+            for seed in state.journal:
+                state.tally[seed] = state.tally.get(seed, 0) + 1
+
+        namespace: dict[str, Any] = {"run": oarlock.command(run), "show": oarlock.query(show)}
+        if constructor is not None:
+            namespace.update(__post_init__=constructor, count=oarlock.after_restore(count))
+        kind = dataclasses.make_dataclass("State", fields, namespace=namespace)
         renamed = {old: new for old, new in self._renamed.items() if old.rpartition(".")[2] != new}
-        self.kind: Any = oarlock.replicated(dropped=[t.first_name for t, _ in tables if t.dropped <= generation], renamed=renamed, atomic=atomic)(kind)
+        dropped = [t.first_name for t, _ in tables if t.dropped <= generation]
+        self.kind: Any = oarlock.replicated(dropped=dropped, renamed=renamed, atomic=atomic, local=["tally"] if constructor else [])(kind)
 
     def replica(self) -> oarlock.Replica:
         return oarlock.Replica(self.kind)
@@ -375,10 +394,16 @@ class Program(Oracle):
         defaults = {self._name(member): default_of(member, self.generation) for member in members if member.added}
         cls: Any
         if record.base is pydantic.BaseModel:
-            cls = pydantic.create_model(record.name, **{name: (hint, defaults.get(name, ...)) for name, hint in hints.items()})
+            fields: Any = {name: (hint, defaults.get(name, ...)) for name, hint in hints.items()}
+            cls = pydantic.create_model(record.name, __config__={"arbitrary_types_allowed": True}, **fields)
         elif record.base is tuple:
             cls = collections.namedtuple(record.name, hints, defaults=defaults.values())
             cls.__annotations__ = hints
+        elif random.Random(f"{sorted(hints)} {self.generation}").random() < 0.5:  # A release may turn a dataclass into a class of attrs.
+            defaults.update({name: attrs.Factory(type(value)) for name, value in defaults.items() if type(value) in (list, dict)})
+            cls = attrs.define(type(record.name, (), {"__annotations__": hints, **defaults}), **{"slots": False, **record.options})
+            if "kids" in hints:
+                cls.__annotations__["kids"] = list[cls]
         else:
             defaults.update({name: dataclasses.field(default_factory=type(value)) for name, value in defaults.items() if type(value) in (list, dict)})
             cls = dataclasses.make_dataclass(record.name, [(name, hint, defaults.get(name, dataclasses.field())) for name, hint in hints.items()], **record.options)

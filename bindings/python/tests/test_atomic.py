@@ -275,7 +275,7 @@ def test_local_attributes_are_rebuilt_and_not_undone() -> None:
     client = cached()
     state = client.replica.state
     state.calls.clear()
-    with client.connect() as served:
+    with client.connect() as served, pytest.warns(RuntimeWarning, match=r"Cached\.calls is not as before"):
         for edits in (0, 1):
             pytest.raises(ValueError, served.fail, edits)
     assert (state.calls, state.draft._edits, state.draft._views) == (["failed", "rebuilt"] * 2, 0, 2)

@@ -109,6 +109,17 @@ def test_derived_values_equal_those_of_the_commands_that_have_succeeded(number: 
             assert derived(client.replica.state) == expected
 
 
+def print_history(seed: int) -> None:
+    """test_replicated_released compares this between releases."""
+    rng, client = random.Random(seed), OneReplica(Store)
+    with client.connect() as store:
+        for _ in range(40):
+            with contextlib.suppress(ValueError):
+                store.add(rng.randrange(4), rng.randrange(6))
+            state = client.replica.state
+            print(derived(state), sorted(state.seen), state.prices, state.log, client.replica.state_hash())
+
+
 def test_an_undo_keeps_a_local_attribute_that_after_restore_does_not_use() -> None:
     store = Store()
     pytest.raises(ValueError, store.add, 3, 1)

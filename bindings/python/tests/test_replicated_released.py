@@ -19,6 +19,7 @@ import pytest
 from conftest import HERE, SEED, TIMEOUT, free_ports, wait_until
 from generated_restarts import GENERATIONS, program_of
 from one_replica import announce, snapshot_of, start
+from released_attrs import releases_of, replica_of, schemas
 from released_edits import EDITS, history_of_edit
 from released_faults import CALLS, Cinema, execute, started
 from released_shop import run, serving
@@ -328,6 +329,48 @@ def test_the_last_release_without_atomic_commands_serves_a_group_with_indexes_bu
     assert released_transactions.lend(tmp_path, port, "b", atomic=True) == "[('a', 2), ('b', 2)]"
     assert "has the field oarlock:atomic, which Library lacks; this is probably an older program" in lend_with_the_release("a")
     assert released_transactions.lend(tmp_path, port, "a", atomic=True) == "[('a', 3), ('b', 2)]"
+
+
+@pytest.mark.seeded
+@pytest.mark.parametrize("release", ["0.9.0"], indirect=True)
+def test_classes_of_attrs_gain_only_defaults_and_keep_the_results_bytes_and_hashes_of_the_release(package_of_the_release):
+    seeds = range(SEED, SEED + int(os.environ.get("OARLOCK_PYTHON_SEEDS", 12)))
+    theirs = output_of(package_of_the_release, f"import json, released_attrs as r; print(json.dumps(r.schemas({seeds})))")
+    for seed, ours in schemas(seeds).items():
+        for old, new in zip(json.loads(theirs)[seed], ours):
+            assert set(old) <= set(new) and all(" default=" in item for item in set(new) - set(old))
+    program = "import released_attrs as r; r.print_histories()"
+    lines = output_of(HERE.parent, program, theirs).splitlines()
+    assert lines and lines == output_of(package_of_the_release, program, theirs).splitlines()
+
+
+@pytest.mark.parametrize("release", ["0.9.0"], indirect=True)
+def test_a_new_field_of_attrs_is_empty_on_all_servers_of_a_mixed_cluster(package_of_the_release, make_config, tmp_path):
+    config, releases = make_config(2, "segments"), releases_of(0)  # Each entry needs both servers.
+    config.write(path := tmp_path / "cluster.toml")
+    command = [sys.executable, "-c", f"import released_attrs as r; r.serve(0, {str(path)!r}, 2)"]
+    environment = {**os.environ, "PYTHONPATH": str(package_of_the_release)}
+    with subprocess.Popen(command, stdin=subprocess.PIPE, cwd=HERE, env=environment, bufsize=0) as other, oarlock.Client(config) as client:
+        replica_of(releases.first)
+        with oarlock.serve(releases.first, path, 1, timeout=TIMEOUT) as accounts:
+            wait_until(lambda: client.upgrade(timeout=TIMEOUT).level == 2)
+            accounts.create("ada")
+            assert not client.verify(timeout=TIMEOUT).differences
+        other.stdin.write(b"\n")
+        replica_of(releases.second)
+        with pytest.warns(RuntimeWarning) as caught, oarlock.serve(releases.second, path, 1, timeout=TIMEOUT) as accounts:
+            replica = oarlock.node_of(accounts).machine
+            wait_until(lambda: any("oarlock 0.9.0" in str(each.message) for each in caught))
+            accounts.create("bob")
+            assert not client.verify(timeout=TIMEOUT).differences
+            assert {name: getattr(replica.state.accounts["ada"], name) for name in releases.empty} == releases.empty
+
+
+@pytest.mark.parametrize("release", ["0.9.0"], indirect=True)
+def test_atomic_commands_with_correct_local_attributes_have_the_results_of_the_release(package_of_the_release):
+    program = f"import test_atomic_locals as t; t.print_history({SEED})"
+    lines = output_of(HERE.parent, program).splitlines()
+    assert lines and lines == output_of(package_of_the_release, program).splitlines()
 
 
 @since("0.5.0")

@@ -204,9 +204,9 @@ def test_generated_programs_get_the_expected_lines_whatever_the_order_of_their_c
     assert replica is not None
     # A new group has the same rows, with its columns in sorted order.
     imported = program.replica()
-    imported.state = program.kind(
-        **{name: oarlock.Table(dict(value)) if isinstance(value, oarlock.Table) else value for name, value in vars(replica.state).items()}
-    )
+    imported.state = program.kind()
+    for name, value in vars(replica.state).items():
+        setattr(imported.state, name, oarlock.Table(dict(value)) if isinstance(value, oarlock.Table) else value)
     text = text_of(snapshot_of(replica))
     lines = [without_set_fields(line) for line in text.split("\n") if line.startswith('state["')]
     assert lines == list(map(without_set_fields, expected_lines(oracle, state)))

@@ -55,8 +55,9 @@ class ChangedResults:
         self._warn(lambda: broken_locals(self._root, program.state), "before and after a restore")
         self._warn(lambda: changed_variables(program), "before and after a restore")
 
-    def create_initial_state(self) -> None:
-        """Creates the initial state of level 1, and names each field whose value that converts.
+    def create_initial_state(self, constructed: Callable[[Any], None]) -> Any:
+        """Creates the initial state of level 1, and names each field whose value that converts. ``constructed`` gets
+        the first instance.
 
         It compares the two instances that this creates anyway. A further one would advance a counter or a random
         generator in a default, and so change the state with which a replica starts.
@@ -67,9 +68,14 @@ class ChangedResults:
             with self._logging_failure():
                 outlines.append(_Outline(self._root, state))
 
-        observe(_lower_levels.initial_state(self._root, observe))
+        def observe_first(state: Any) -> None:
+            constructed(state)
+            observe(state)
+
+        observe(state := _lower_levels.initial_state(self._root, observe_first))
         if len(outlines) == 2:
             self._warn(lambda: _initial_values(*outlines))
+        return state
 
     @contextlib.contextmanager
     def _logging_failure(self, compared: str = _WITH_0_3_0) -> Iterator[None]:

@@ -1,7 +1,7 @@
 """Prepares the values that are derived from a state for ``after_restore``, after a command was undone.
 
 A restore runs those methods on new objects, so a correct method may fill what the constructor has left empty. An undo runs
-them on the objects that the command has used (design/python-transactions.md#atomic-commands).
+them on the objects that the command has used (design/python-transactions.md#local-attributes).
 """
 
 from __future__ import annotations
@@ -61,6 +61,13 @@ def names_used_after_restore(root: Type) -> set[str]:
     return {name for cls in classes for name in _attribute_names(_functions(cls, marked_names(cls)))}
 
 
+def names_only_assigned(root: Type) -> set[str]:
+    """Returns the attributes that the methods with ``after_restore`` assign, and never read. They cannot fill those."""
+    functions = (function for cls in {t.cls for t in root.walk() if t.has_fields} for function in _functions(cls, marked_names(cls)))
+    uses = [each for function in functions for each in _instructions(function.__code__) if each.opname in _ATTRIBUTE_USES]
+    return {each.argval for each in uses} - {each.argval for each in uses if each.opname.startswith("LOAD")}
+
+
 def _is_empty(expression: list[dis.Instruction]) -> bool:
     """Reports whether the instructions build an empty container or the number 0. Bytecode is there also without the source."""
 
@@ -102,12 +109,12 @@ class DerivedValues:
 
     def __init__(self, cls: type, local: frozenset[str], used: set[str]) -> None:
         members = {name: member for base in reversed(cls.__mro__) for name, member in vars(base).copy().items()}
-        self._refilled = local & used & _empty_attributes(cls) if local & used else frozenset()
+        self.refilled = local & used & _empty_attributes(cls) if local & used else frozenset()
         self._properties = [name for name in local if type(members.get(name)) is functools.cached_property]
         self._methods = [member for member in members.values() if type(member) is _CACHED_METHOD]
 
     def __bool__(self) -> bool:
-        return bool(self._refilled or self._properties or self._methods)
+        return bool(self.refilled or self._properties or self._methods)
 
     def forget(self, instance: Any) -> None:
         """Makes them as a restore leaves them. A container is emptied in place, because other objects may refer to it."""
@@ -115,17 +122,18 @@ class DerivedValues:
             method.cache_clear()
         for name in self._properties:
             vars(instance).pop(name, None)
-        for name in self._refilled:
+        for name in self.refilled:
             value = getattr(instance, name, None)
             if isinstance(value, _CONTAINERS):
                 value.clear()
             elif type(value) is int:
-                _set_local(instance, name, 0)
+                set_local(instance, name, 0)
             elif type(value) is float:
-                _set_local(instance, name, 0.0)
+                set_local(instance, name, 0.0)
 
 
-def _set_local(instance: Any, name: str, value: object) -> None:
+def set_local(instance: Any, name: str, value: object) -> None:
+    """Assigns a local attribute without the code of its class."""
     if name in (private := getattr(instance, "__pydantic_private__", None) or {}):
         private[name] = value
     else:

@@ -34,10 +34,15 @@ def after_restore(method: F) -> F:
     return method
 
 
+def is_marked(member: Any) -> bool:
+    """Reports whether a member of a class is a method with ``after_restore``."""
+    return type(member) is FunctionType and _MARK in vars(member)
+
+
 def marked_names(cls: type) -> list[str]:
     """Returns the methods of a class that ``after_restore`` marks, those of its bases first."""
     members = (item for base in reversed(cls.__mro__) for item in vars(base).copy().items())  # Another replica's query may change the class.
-    return list(dict.fromkeys(name for name, member in members if type(member) is FunctionType and _MARK in vars(member)))
+    return list(dict.fromkeys(name for name, member in members if is_marked(member)))
 
 
 def rebuilt(instance: Any, names: list[str]) -> Any:
@@ -53,10 +58,10 @@ def _has_marks(cls: type) -> bool:
 
 def rebuild_state(root: Type, state: Any) -> None:
     """Runs the marked methods in a complete state, those of inner objects first."""
-    declared = {t.cls: t for t in root.walk() if t.has_fields}
-    if not any(_has_marks((t.target or t).cls) for t in root.walk() if (t.target or t).has_fields and t is not root):
+    if not any(map(_has_marks, root.inner_classes)):
         rebuilt(state, marked_names(root.cls))
         return
+    declared = {t.cls: t for t in root.walk() if t.has_fields}
     names: dict[type, list[str]] = {}
     seen = {id(state): state}  # It holds the values, so that their ids are not reused.
     path = [(state, iter(_stored_in(state, declared)))]

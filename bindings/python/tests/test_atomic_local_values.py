@@ -1,0 +1,380 @@
+"""An undo judges the values of local attributes: it empties what the constructor has left empty, or it warns."""
+
+from __future__ import annotations
+
+import collections
+import contextlib
+import decimal
+import itertools
+import random
+import time
+import warnings
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from typing import Any
+
+import pytest
+from conftest import SEED
+from constructor_shapes import SHAPES
+from one_replica import OneReplica, start
+
+import oarlock
+
+Method = Callable[[Any], None]
+LIMIT = 3
+
+
+def count_items(self: Any) -> None:
+    for item in self.items:
+        self.tally[item] = self.tally.get(item, 0) + 1
+
+
+def tally_last(self: Any) -> None:
+    self.tally[self.items[-1]] = self.tally.get(self.items[-1], 0) + 1
+
+
+def store_of(constructor: Method, rebuild: Method = count_items, update: Method = tally_last, **options: Any) -> Any:
+    """The command ``add`` appends an item, calls ``update``, and may then fail."""
+
+    class Store:
+        items: list[int]
+
+        def __init__(self) -> None:
+            self.items = []
+            constructor(self)
+
+        count = oarlock.after_restore(rebuild)
+
+        @oarlock.command
+        def add(self, item: int, fails: bool) -> None:
+            self.items.append(item)
+            update(self)
+            if fails:
+                raise ValueError("refused")
+
+    return oarlock.replicated(**{"strict": True, "atomic": True, "local": ["tally"], **options})(Store)
+
+
+@contextlib.contextmanager
+def undo_warnings() -> Iterator[list[str]]:
+    texts: list[str] = []
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("always")
+        yield texts
+    texts += [str(each.message) for each in caught if "undo" in str(each.message)]
+
+
+def after_a_refusal(kind: Any) -> tuple[Any, list[str]]:
+    """Returns an object that has accepted 1 and refused 2, and the warnings."""
+    store = kind()
+    with undo_warnings() as texts:
+        store.add(1, False)
+        pytest.raises(ValueError, store.add, 2, True)
+    assert store.items == [1]
+    return store, texts
+
+
+def nothing(self: Any) -> None:
+    pass
+
+
+@pytest.mark.seeded
+@pytest.mark.parametrize("constructor", SHAPES)
+def test_a_local_dict_equals_the_accepted_commands_whatever_the_shape_of_the_constructor(constructor: Method) -> None:
+    rng, items = random.Random(f"{SEED} {constructor.__name__}"), list[int]()
+    with undo_warnings() as texts:
+        kind = store_of(constructor)
+        client, plain = OneReplica(kind), kind()
+        with client.connect() as store:
+            for step in range(20):
+                item, fails = rng.randrange(4), step == 0 or rng.random() < 0.5
+                for each in (store, plain):
+                    with contextlib.suppress(ValueError):
+                        each.add(item, fails)
+                items += [] if fails else [item]
+                if rng.random() < 0.1:
+                    client.restart()
+                assert dict(client.replica.state.tally) == dict(plain.tally) == collections.Counter(items)
+    assert texts == []
+
+
+@pytest.mark.parametrize("empty", [list, collections.deque, bytearray, tuple, bytes, int, float, decimal.Decimal])
+def test_each_kind_of_empty_value_is_rebuilt(empty: Any) -> None:
+    def piece(item: int) -> Any:
+        return empty(item if empty in (int, float, decimal.Decimal) else [item])
+
+    def rebuild(self: Any) -> None:
+        for item in self.items:
+            self.tally += piece(item)
+
+    def update(self: Any) -> None:
+        self.tally += piece(self.items[-1])
+
+    store, texts = after_a_refusal(store_of(lambda self: setattr(self, "tally", empty()), rebuild, update))
+    assert (store.tally, texts) == (piece(1), [])
+
+
+def test_a_sum_of_decimals_that_begins_as_an_int_is_rebuilt() -> None:
+    @oarlock.replicated(atomic=True, strict=True, local=["total"])
+    class Till:
+        def __init__(self) -> None:
+            self.amounts: list[int] = [5]
+            self.total: Any = 0
+            self.count()
+
+        @oarlock.after_restore
+        def count(self) -> None:
+            self.total += sum(map(decimal.Decimal, self.amounts))
+
+        @oarlock.command
+        def refuse(self) -> None:
+            raise ValueError("refused")
+
+    till = Till()
+    pytest.raises(ValueError, till.refuse)
+    assert till.total == 5
+
+
+def test_the_counts_of_deleted_items_do_not_keep_a_refused_change() -> None:
+    store = store_of(SHAPES[1])()
+    store.tally[2] = 0
+    pytest.raises(ValueError, store.add, 2, True)
+    assert store.tally == {}
+
+
+def test_a_program_that_is_not_atomic_replays_an_undo_alike() -> None:
+    client = OneReplica(store_of(SHAPES[1], atomic=False))
+    client.replica = start(oarlock.Replica(client.kind), oarlock.Replica(store_of(SHAPES[1])).schema())
+    with client.connect() as store:
+        store.add(1, False)
+        pytest.raises(ValueError, store.add, 2, True)
+    assert client.replica.state.tally == {1: 1}
+
+
+def test_watching_the_constructor_leaves_the_class_as_it_is_and_adds_no_construction() -> None:
+    without_local, with_local = itertools.count(), itertools.count()
+    store_of(lambda self: next(without_local), nothing, local=[])
+    kind = store_of(lambda self: (next(with_local), SHAPES[1](self)))
+    assert vars(kind)["count"] is count_items and next(with_local) == next(without_local)
+
+
+# ---- What an undo must not empty ----
+
+
+def test_a_local_that_no_method_names_stays() -> None:
+    store, texts = after_a_refusal(store_of(SHAPES[1], nothing))
+    assert (store.tally, texts) == ({1: 1, 2: 1}, [])
+
+
+def test_a_local_that_is_a_second_name_for_a_field_stays() -> None:
+    def alias(self: Any) -> None:
+        self.tally = self.items
+
+    store, texts = after_a_refusal(store_of(alias, alias, nothing))
+    assert store.tally is store.items and texts == []
+
+
+def test_a_container_of_the_module_stays() -> None:
+    shared: dict[int, int] = {}
+    kind = store_of(lambda self: setattr(self, "tally", shared), update=nothing)
+    shared[7] = 1
+    assert after_a_refusal(kind)[0].tally[7] == 1
+
+
+def test_a_container_of_the_module_that_the_method_fills_stays() -> None:
+    shared: dict[int, int] = {}
+
+    def constructor(self: Any) -> None:
+        self.tally = shared
+        self.count()
+
+    kind = store_of(constructor, lambda self: self.tally.update({0: 1}), nothing)
+    shared[7] = 1
+    assert after_a_refusal(kind)[0].tally == {0: 1, 7: 1}
+
+
+def test_a_local_that_refuses_to_be_read_fails_no_command() -> None:
+    class Closed(list[int]):
+        def __iter__(self) -> Iterator[int]:
+            raise OSError("it is closed")
+
+    assert after_a_refusal(store_of(lambda self: setattr(self, "tally", Closed([1])), nothing, nothing))[1] == []
+
+
+def test_a_constant_that_the_method_assigns_stays() -> None:
+    few, many = {"limit": 1}, {"limit": 9}
+
+    def choose(self: Any) -> None:
+        self.tally = many if len(self.items) > 1 else few
+
+    store, texts = after_a_refusal(store_of(SHAPES[1], choose, choose))
+    assert (store.tally, few, many, texts) == ({"limit": 1}, {"limit": 1}, {"limit": 9}, [])
+
+
+def test_a_local_that_the_constructor_fills_after_the_method_stays() -> None:
+    def constructor(self: Any) -> None:
+        SHAPES[1](self)
+        self.tally[0] = 1
+
+    def mark(self: Any) -> None:
+        self.tally.update(dict.fromkeys(self.items, 1))
+
+    assert after_a_refusal(store_of(constructor, mark, nothing))[0].tally == {0: 1, 1: 1}
+
+
+def test_a_local_that_the_method_only_reads_keeps_what_the_constructor_has_derived() -> None:
+    @oarlock.replicated(atomic=True, strict=True, local=["positions", "last"])
+    @dataclass
+    class Club:
+        names: list[str] = field(default_factory=list)
+
+        def __post_init__(self) -> None:
+            self.positions = {name: position for position, name in enumerate(self.names)}
+            self.find_last()
+
+        @oarlock.after_restore
+        def find_last(self) -> None:
+            self.last = self.positions[self.names[-1]] if self.names else None
+
+        @oarlock.command
+        def refuse(self) -> None:
+            raise ValueError("refused")
+
+    club = Club(["ada", "bob"])
+    pytest.raises(ValueError, club.refuse)
+    assert (club.positions, club.last) == ({"ada": 0, "bob": 1}, 1)
+
+
+# ---- Warnings ----
+
+
+def prefilled(self: Any) -> None:
+    self.tally = {0: 1}
+
+
+def by_key(self: Any) -> None:
+    self.tally.update(dict.fromkeys(self.items, 1))
+
+
+def through_a_function(self: Any) -> None:
+    count_items(self)
+
+
+@pytest.mark.parametrize("rebuild", [count_items, by_key, through_a_function])
+def test_a_local_that_is_filled_but_cannot_be_emptied_causes_one_warning(rebuild: Method) -> None:
+    kind = store_of(prefilled, rebuild)
+    store, texts = after_a_refusal(kind)
+    assert 2 in store.tally and len(texts) == 1 and "Store.tally" in texts[0] and "assign it a new value" in texts[0]
+    assert after_a_refusal(kind)[1] == []
+
+
+def test_the_warning_also_comes_after_many_commands_and_for_an_inner_object() -> None:
+    class Shelf:
+        def __init__(self) -> None:
+            self.items: list[int] = [1]
+            if LIMIT < 1:
+                raise ValueError("the limit must be positive")
+            self.total = [0]
+
+        @oarlock.after_restore
+        def count(self) -> None:
+            self.total[0] += sum(self.items)
+
+    class Shop:
+        def __init__(self) -> None:
+            self.shelf = Shelf()
+
+        @oarlock.command
+        def check(self, fails: bool) -> None:
+            if fails:
+                raise ValueError("refused")
+
+    shop = oarlock.replicated(atomic=True, strict=True, local=["Shelf.total"])(Shop)()
+    with undo_warnings() as texts:
+        for _ in range(1500):
+            shop.check(False)
+        for _ in range(2):
+            pytest.raises(ValueError, shop.check, True)
+    assert ["Shelf.total" in text for text in texts] == [True]
+
+
+def assigning(self: Any) -> None:
+    self.tally = {0: 1}
+    count_items(self)
+
+
+def clearing(self: Any) -> None:
+    self.tally.clear()
+    self.tally[0] = 1
+    count_items(self)
+
+
+@pytest.mark.parametrize("rebuild", [assigning, clearing])
+def test_a_method_that_begins_anew_causes_no_warning(rebuild: Method) -> None:
+    store, texts = after_a_refusal(store_of(prefilled, rebuild))
+    assert (store.tally, texts) == ({0: 1, 1: 1}, [])
+
+
+def test_an_undo_that_empties_a_field_through_a_local_warns() -> None:
+    @oarlock.replicated(atomic=True, strict=True, local=["view"])
+    class Log:
+        def __init__(self) -> None:
+            self.lines: list[str] = []
+            self.view: list[str] = []
+            self.attach()
+
+        @oarlock.after_restore
+        def attach(self) -> None:
+            self.view = self.lines
+
+        @oarlock.command
+        def refuse(self) -> None:
+            raise ValueError("refused")
+
+    with pytest.warns(RuntimeWarning, match=r"Log\.view refers to a container of the state"):
+        pytest.raises(ValueError, Log().refuse)
+
+
+# ---- Costs ----
+
+
+def test_the_status_names_a_slow_rebuild_while_it_is_slow(monkeypatch: pytest.MonkeyPatch) -> None:
+    clock = {"now": 0.0, "step": 0.0}
+
+    def rebuild(self: Any) -> None:
+        self.tally = {}
+        clock["now"] += clock["step"]
+
+    for name in ("perf_counter", "thread_time"):
+        monkeypatch.setattr(time, name, lambda: clock["now"])
+    client = OneReplica(store_of(rebuild, rebuild))
+    with client.connect() as store:
+        for step, is_advised in ((0.2, False), (0.0, False), (0.2, False), (0.2, False), (0.2, True), (0.0, False)):
+            clock["step"] = step
+            pytest.raises(ValueError, store.add, 1, True)
+            advice = client.replica._inspection()["advice"]
+            assert ["after_restore (Store.count)" in text and "200 ms: return a result" in text for text in advice] == [True] * is_advised
+
+
+@dataclass
+class Item:
+    count: int = 0
+
+
+def test_the_status_names_a_small_dict_of_objects_that_each_command_copies() -> None:
+    @oarlock.replicated(atomic=True, strict=True)
+    class Stock:
+        def __init__(self) -> None:
+            self.numbers: list[int] = list(range(2000))
+            self.items: dict[int, Item] = {}
+
+        @oarlock.command
+        def fill(self, count: int) -> None:
+            self.items = {number: Item() for number in range(count)}
+
+    client = OneReplica(Stock)
+    with client.connect() as stock:
+        for count, is_advised in ((100, False), (400, True), (0, False)):
+            stock.fill(count)
+            stock.fill(count)
+            assert ["Stock.items: move the large fields into Tables" in text for text in client.replica._inspection()["advice"]] == [True] * is_advised
