@@ -60,7 +60,7 @@ def test_an_exception_at_any_line_leaves_no_outcome_behind_and_no_thread_asleep(
             return super().apply(entry)
 
     def interrupt(frame: Any) -> None:
-        if next(lines) == line:
+        if next(lines) == len(errors):
             others.extend(pool.submit(server.propose, b"1", TIMEOUT) for _ in range(3))
             if has_outcome and "status" in frame.f_locals and "result" not in frame.f_locals:
                 gate.set()
@@ -71,7 +71,8 @@ def test_an_exception_at_any_line_leaves_no_outcome_behind_and_no_thread_asleep(
 
     gate = threading.Event()
     server = serve(Gated())
-    for line in itertools.count():
+    errors: list[BaseException] = []  # One for each line that has been tried.
+    while True:
         gate.clear()
         lines, others = itertools.count(), list[Any]()
         error = pool.submit(at_each_line, lambda: server.propose(b"1", TIMEOUT), interrupt).exception(TIMEOUT)
@@ -81,7 +82,8 @@ def test_an_exception_at_any_line_leaves_no_outcome_behind_and_no_thread_asleep(
         if error is None:
             break
         assert isinstance(error, Injected)
-    assert line > 6
+        errors.append(error)
+    assert len(errors) > 6
 
 
 def test_a_proposal_announces_more_while_a_woken_thread_has_not_taken_its_result(
