@@ -90,3 +90,14 @@ func TestCheckThatFailsInEveryGroupDoesNotAgree(t *testing.T) {
 		require.False(t, sum.Agrees())
 	}
 }
+
+func TestCommandsAreAtomicOnlyIfTheyAreInEveryGroupWithASchema(t *testing.T) {
+	on, plain := wire.UpgradeStatus{Atomic: wire.AtomicOn}, wire.UpgradeStatus{}
+	waiting := wire.UpgradeStatus{Atomic: wire.AtomicOff, Waiting: []wire.UpgradeChange{{Item: "a"}}, WaitingCount: 1}
+	sum, err := SummarizeUpgrades(wire.UpgradeShow, resultsOf(plain, on, plain))
+	require.NoError(t, err)
+	require.Equal(t, on, sum)
+	sum, err = SummarizeUpgrades(wire.UpgradeShow, resultsOf(on, waiting, on))
+	require.NoError(t, err)
+	require.Equal(t, waiting, sum)
+}

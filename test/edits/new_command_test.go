@@ -2,6 +2,8 @@ package edits
 
 import (
 	"context"
+	"io"
+	"math/rand/v2"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -10,8 +12,10 @@ import (
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/statemachine"
 )
 
 // These tests run in virtual time, so they can tell a call that has waited from one that has not.
@@ -202,6 +206,88 @@ func TestANewCommandDoesNotWaitInADoubt(t *testing.T) {
 	withShop(t, 3, nil, func(t *testing.T, o *tableRollout) {
 		o.send(order)
 		o.restartAll(withEarlyIndex, true)
+		o.requireRejectedAtOnce(o.startNote(t.Context(), o.Client(), 1), "not in the group's active schema")
+	})
+}
+
+// A slowStart needs a while to restore its snapshot, or to execute its first command.
+type slowStart struct {
+	layer
+	restoreTime, applyTime time.Duration
+}
+
+func (s *slowStart) Restore(snapshot io.Reader) error {
+	time.Sleep(s.restoreTime)
+	s.restoreTime = 0
+	return s.layer.Restore(snapshot)
+}
+
+func (s *slowStart) Apply(entry statemachine.Entry) []byte {
+	time.Sleep(s.applyTime)
+	s.applyTime = 0
+	return s.layer.Apply(entry)
+}
+
+func TestANewCommandWaitsForAMembersSlowStart(t *testing.T) {
+	for name, slow := range map[string]slowStart{"restore": {restoreTime: 23 * time.Second}, "replay": {applyTime: 23 * time.Second}} {
+		t.Run(name, func(t *testing.T) {
+			withShop(t, 3, nil, func(t *testing.T, o *tableRollout) {
+				o.upgradeTwoServers()
+				o.stop(3, slow.applyTime != 0)
+				slow.layer = o.shop.releases[withVersionedIndex]().(layer)
+				o.shop.releases[withVersionedIndex] = func() statemachine.StateMachine { return &slow }
+				o.start(3, withVersionedIndex)
+				defer time.Sleep(slow.restoreTime + slow.applyTime) // After a failure, the server must still be able to close.
+				time.Sleep(time.Second)
+				outcome := o.startNote(t.Context(), o.Client(), 1)
+				require.Empty(t, outcome)
+				require.NoError(t, <-outcome)
+			})
+		})
+	}
+}
+
+// droppingShop returns a shop whose last release also drops a field, so that its activation needs a proof of the rows.
+func droppingShop() shop {
+	type before struct {
+		Orders oarlock.Table[int, string]
+		Unused int
+	}
+	type after struct {
+		_      struct{} `oarlock:"dropped=Unused"`
+		Orders oarlock.Table[int, string]
+		Index  oarlock.Table[int, bool]
+	}
+	first := oarlock.NewModel(&before{}, func(s *before, _ oarlock.Entry, r request) (bool, error) { return store(&s.Orders, r) })
+	last := oarlock.NewModel(&after{}, func(s *after, _ oarlock.Entry, r request) (bool, error) { return store(&s.Orders, r) })
+	note := oarlock.NewCommand(last, "note", func(s *after, _ oarlock.Entry, id int) (bool, error) {
+		s.Index.Put(-id, true)
+		return true, nil
+	})
+	s := shop{propose: first.Propose, note: note.Propose}
+	s.releases[withoutIndex], s.releases[withVersionedIndex] = first.New, last.New
+	return s
+}
+
+func TestANewCommandWaitsWhileAMemberComparesItsReplay(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		o := droppingShop().start(t, rand.New(rand.NewPCG(1, 1)), 3, nil)
+		o.upgradeTwoServers()
+		o.stop(3, true)
+		o.send(gift)
+		o.hashTimes[3] = time.Second
+		o.start(3, withVersionedIndex)
+		o.smokeTest(withVersionedIndex)
+	})
+}
+
+func TestANewCommandDoesNotWaitForAReplayThatNothingCanConfirm(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		o := droppingShop().start(t, rand.New(rand.NewPCG(1, 1)), 3, nil)
+		o.send(gift)
+		time.Sleep(checkTime)
+		o.send(gift)
+		o.restartAll(withVersionedIndex, true)
 		o.requireRejectedAtOnce(o.startNote(t.Context(), o.Client(), 1), "not in the group's active schema")
 	})
 }

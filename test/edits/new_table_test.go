@@ -119,7 +119,9 @@ func (o *tableRollout) sendSome() {
 }
 
 func (o *tableRollout) upgrade(action client.UpgradeAction) client.UpgradeStatus {
-	status, err := o.Client().Upgrade(o.t.Context(), action)
+	ctx, cancel := context.WithTimeout(o.t.Context(), time.Minute)
+	defer cancel()
+	status, err := o.Client().Upgrade(ctx, action)
 	require.NoError(o.t, err)
 	return status
 }

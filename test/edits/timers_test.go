@@ -1,7 +1,6 @@
 package edits
 
 import (
-	"context"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -228,10 +227,25 @@ func TestATimerThatIsAlwaysDueDoesNotPostponeTheActivation(t *testing.T) {
 		o.upgrade(client.UpgradeHold)
 		o.restartAll(withVersionedIndex, false)
 		o.send(ticker)
-		ctx, cancel := context.WithTimeout(t.Context(), checkTime)
-		defer cancel()
-		status, err := o.Client().Upgrade(ctx, client.UpgradeRelease)
-		require.NoError(t, err)
-		require.Zero(t, status.WaitingCount)
+		o.upgrade(client.UpgradeRelease)
+		require.True(t, o.isIndexActive())
 	})
+}
+
+// The ticker keeps a clock entry in the log at every moment, so one of these delays ends in the last entry before the activation.
+func TestATimerInTheLastEntryBeforeTheActivationIsNotLost(t *testing.T) {
+	for delay := time.Duration(0); delay < 200*time.Millisecond; delay += 20 * time.Millisecond {
+		withTimedShop(t, 1, func(t *testing.T, o *tableRollout) {
+			o.upgrade(client.UpgradeHold)
+			o.restartAll(withEarlyIndex, false)
+			o.send(ticker)
+			clear(o.acknowledged) // The ticker leaves no order.
+			o.orderAfter(delay)
+			o.upgrade(client.UpgradeRelease)
+			time.Sleep(time.Second)
+			if o.isIndexActive() {
+				require.Empty(t, o.missing(), "with a delay of %v", delay)
+			}
+		})
+	}
 }

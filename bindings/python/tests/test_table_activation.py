@@ -127,3 +127,20 @@ def test_a_timer_that_writes_to_an_inactive_table_does_its_work_after_going_back
         assert "timer" in str(cluster.client().upgrade(oarlock.UpgradeAction.RELEASE, timeout=TIMEOUT).blockers)
         restart(cluster, First)
         assert list(cluster.machine(1).state.orders) == [0]
+
+
+@pytest.mark.parametrize("atomic", [False, True])
+def test_the_status_says_whether_commands_are_atomic(atomic: bool) -> None:
+    @oarlock.replicated(atomic=atomic)
+    class Counter:
+        def __init__(self) -> None:
+            self.count = 0
+
+        @oarlock.command
+        def add(self) -> None:
+            self.count += 1
+
+    with Cluster(lambda: oarlock.Replica(Counter), servers=1) as cluster:
+        with oarlock.connect(Counter, cluster.client(), timeout=TIMEOUT) as counter:
+            counter.add()
+        assert cluster.server(1).status()["groups"][0]["upgrade"]["atomic"] == ("on" if atomic else "off")
