@@ -133,7 +133,9 @@ func guardOlderServer(survey []remote.Answer, target raft.ServerID) error {
 			replicas[survey[i].Server] = survey[i].Replica()
 		}
 	}
-	hasRefused := func(id raft.ServerID) bool { return strings.Contains(replicas[id].Checks.ReplayDiffers, wire.EarlyWriteCause) }
+	hasRefused := func(id raft.ServerID) bool {
+		return strings.Contains(replicas[id].Checks.ReplayDiffers, wire.EarlyWriteCause)
+	}
 	leader := replicas[target].Leader
 	hasOwnGuard := replicas[target].Upgrade.Atomic != "" // Both came with 0.10.0.
 	if hasOwnGuard || !hasRefused(leader) || hasRefused(target) {
