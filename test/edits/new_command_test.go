@@ -236,8 +236,8 @@ func TestANewCommandWaitsForAMembersSlowStart(t *testing.T) {
 				o.stop(3, slow.applyTime != 0)
 				slow.layer = o.shop.releases[withVersionedIndex]().(layer)
 				o.shop.releases[withVersionedIndex] = func() statemachine.StateMachine { return &slow }
-				o.start(3, withVersionedIndex)
 				defer time.Sleep(slow.restoreTime + slow.applyTime) // After a failure, the server must still be able to close.
+				o.start(3, withVersionedIndex)
 				time.Sleep(time.Second)
 				outcome := o.startNote(t.Context(), o.Client(), 1)
 				require.Empty(t, outcome)
