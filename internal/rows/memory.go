@@ -4,7 +4,8 @@ import (
 	"bytes"
 	"iter"
 	"math"
-	"unsafe"
+	"sync"
+	"sync/atomic"
 
 	"github.com/tidwall/btree"
 )
@@ -24,35 +25,53 @@ func (Memory) Err() error { return nil }
 // LoadBytesMax implements Store. A tree needs as much memory as all its keys anyway, and loads one run much faster than several.
 func (Memory) LoadBytesMax() int { return math.MaxInt }
 
-// An entry points to a key that is followed by its row. Two slices would triple the memory of the tree's nodes.
-type entry struct {
-	data               *byte
-	keyBytes, rowBytes uint32
-}
-
-func newEntry(key, row []byte) entry {
-	return entry{unsafe.SliceData(bytes.Join([][]byte{key, row}, nil)), uint32(len(key)), uint32(len(row))}
-}
-
-// probe returns an entry for a search, which shares the memory of key.
-func probe(key []byte) entry { return entry{data: unsafe.SliceData(key), keyBytes: uint32(len(key))} }
-
-func (e entry) key() []byte { return unsafe.Slice(e.data, e.keyBytes) }
-func (e entry) row() []byte { return unsafe.Slice(e.data, e.keyBytes+e.rowBytes)[e.keyBytes:] }
-
+// A memoryTree overwrites a row while nothing reads the tree, and so saves a search (design/tables.md#rows-in-memory).
 type memoryTree struct {
 	entries *btree.BTreeG[entry]
-	path    btree.PathHint // to the latest key, because a command usually reads a row and then writes it
-	loops   int            // the number of open loops over entries
+	loops   int // the number of open loops over entries
+	// readers counts the open loops and views, also those of earlier copies of entries, which share its rows. Another
+	// goroutine may close a view.
+	readers atomic.Int64
+
+	// A command usually reads a row and then writes it.
+	last entry          // the latest that was found or set, or zero
+	path btree.PathHint // to the latest key that was searched
+
+	cache entryCache
 }
 
 func (t *memoryTree) Get(key []byte) ([]byte, bool) {
+	if t.last.has(key) {
+		return t.last.row(), true
+	}
+	if slot := t.cache.find(key); slot != nil {
+		t.last = slot.entry()
+		return t.last.row(), true
+	}
 	e, found := t.entries.GetHint(probe(key), &t.path)
+	if found {
+		t.last = e
+		t.cache.add(e, t.entries.Len())
+	}
 	return e.row(), found
 }
 
-func (t *memoryTree) Set(key, row []byte) { t.unshared().SetHint(newEntry(key, row), &t.path) }
-func (t *memoryTree) Delete(key []byte)   { t.unshared().DeleteHint(probe(key), &t.path) }
+func (t *memoryTree) Set(key, row []byte) {
+	if t.last.has(key) && t.last.suits(row) && t.readers.Load() == 0 {
+		t.last.overwrite(row)
+		return
+	}
+	t.last = newEntry(key, row)
+	if _, replaced := t.unshared().SetHint(t.last, &t.path); replaced {
+		t.cache.replace(t.last)
+	}
+}
+
+func (t *memoryTree) Delete(key []byte) {
+	t.last = entry{}
+	t.unshared().DeleteHint(probe(key), &t.path)
+	t.cache.remove(key, t.entries.Len())
+}
 
 // unshared returns entries that no loop is reading. If each loop took a copy, every later write would copy nodes.
 func (t *memoryTree) unshared() *btree.BTreeG[entry] {
@@ -66,7 +85,9 @@ func (t *memoryTree) Range(span Span) iter.Seq2[[]byte, []byte] {
 	return func(yield func(key, row []byte) bool) {
 		entries := t.entries
 		t.loops++
+		t.readers.Add(1)
 		defer func() {
+			t.readers.Add(-1)
 			if t.entries == entries {
 				t.loops--
 			}
@@ -100,15 +121,25 @@ func (t *memoryTree) Load(key, row []byte) error {
 	return nil
 }
 
-func (*memoryTree) FinishLoad() error     { return nil }
-func (t *memoryTree) View() (View, error) { return memoryView{t.entries.Copy()}, nil }
-func (*memoryTree) Drop()                 {}
+func (*memoryTree) FinishLoad() error { return nil }
+func (*memoryTree) Drop()             {}
 
-type memoryView struct{ entries *btree.BTreeG[entry] }
+func (t *memoryTree) View() (View, error) {
+	t.readers.Add(1)
+	return memoryView{t.entries.Copy(), sync.OnceFunc(func() { t.readers.Add(-1) })}, nil
+}
+
+type memoryView struct {
+	entries *btree.BTreeG[entry]
+	release func()
+}
 
 func (v memoryView) Each(visit func(key, row []byte) bool) error {
 	v.entries.Scan(func(e entry) bool { return visit(e.key(), e.row()) })
 	return nil
 }
 
-func (memoryView) Close() error { return nil }
+func (v memoryView) Close() error {
+	v.release()
+	return nil
+}
