@@ -81,6 +81,9 @@ func (s *stateReplacement) checkReplaceable(force bool) error {
 	case own == nil || source == nil || !source.Hashed:
 		return fmt.Errorf("%w: no check has compared the state hash of server %d with the leader's: run `oarlock verify` first, or force "+
 			"the replacement", ErrRejected, r.checks.self.Server)
+	case compare.HiddenDiffers(own, source):
+		return fmt.Errorf("%w: server %d differs from the leader only in the data behind pointers: %s",
+			ErrRejected, r.checks.self.Server, compare.HiddenAdvice)
 	case compare.SameState(own, source):
 		return fmt.Errorf("%w: server %d had the same state as the leader at the latest check", ErrRejected, r.checks.self.Server)
 	case compare.LacksWritesOf(source, own, last.reports):

@@ -392,6 +392,16 @@ func TestVerifyListsAHiddenFieldThatARolloutHasLost(t *testing.T) {
 	require.Equal(t, []oarlock.ServerID{1}, result.Differences[0].Servers)
 	require.False(t, slices.ContainsFunc(result.Replicas, func(r client.ReplicaCheck) bool { return r.Quarantined }))
 
+	const advice = "`oarlock leader transfer ID`, and run `oarlock state replace ID --force`"
+	require.Contains(t, result.Differences[0].Text, advice)
+	testcluster.Wait(t, "a refusal that names the way out", func() bool {
+		if nodes[1].TransferLeadership(ctx, 1) != nil {
+			return false
+		}
+		_, err := nodes[1].ReplaceState(ctx, 2)
+		require.Error(t, err, "no majority proves which side is right")
+		return strings.Contains(err.Error(), advice)
+	})
 	for _, id := range []oarlock.ServerID{2, 3} {
 		testcluster.Retry(t, "a copy of the state of server 1", func() error {
 			if err := nodes[1].Client().TransferLeadership(ctx, 1); err != nil {

@@ -8,10 +8,9 @@ import (
 
 // compareHidden compares the second hashes of two replicas (design/hidden-data.md#where-it-is-compared).
 func compareHidden(p *wire.CheckPair, check *wire.CheckRequest, a, b *wire.CheckReport) {
-	isComparable := a.Build == b.Build && SameState(a, b)
 	switch {
 	case check.ID.Compare(p.StateCheck) < 0: // a delayed report must not undo a later check
-	case isComparable:
+	case comparesHidden(a, b):
 		p.HiddenType = a.Hidden.DifferingType(b.Hidden)
 		if p.HiddenType == "" {
 			p.HiddenAt = 0
@@ -32,6 +31,16 @@ func (f *Findings) hiddenText(d wire.Difference) string {
 		}
 	}
 	return fmt.Sprintf("the data behind the pointers in %s differs %s, found at entry %d: a release may have added a field to that "+
-		"type, and the majority may have lost its values; compare the states with `oarlock state save`, then correct the wrong "+
-		"ones with `oarlock state replace ID`", typeName, sidesText(d), d.Last)
+		"type; %s", typeName, sidesText(d), d.Last, HiddenAdvice)
 }
+
+// HiddenAdvice tells the operator how to end a difference of second hashes.
+const HiddenAdvice = "the majority may be wrong, so compare the states with `oarlock state save`, make a server with the right one the " +
+	"leader with `oarlock leader transfer ID`, and run `oarlock state replace ID --force` for each wrong one"
+
+// HiddenDiffers reports whether the second hashes show a difference between two replicas with the same state hash.
+func HiddenDiffers(a, b *wire.CheckReport) bool {
+	return comparesHidden(a, b) && a.Hidden.DifferingType(b.Hidden) != ""
+}
+
+func comparesHidden(a, b *wire.CheckReport) bool { return a.Build == b.Build && SameState(a, b) }
