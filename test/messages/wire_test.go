@@ -276,7 +276,7 @@ func TestResultThatCannotBeEncodedLeavesTheCommandExecuted(t *testing.T) {
 	cyclic.Children = []*pb.Tree{cyclic, cyclic}
 	for cause, result := range map[string]*pb.Tree{
 		".1: a string is not valid UTF-8": {Children: []*pb.Tree{{Name: "\xff"}}},
-		"the value contains itself":             cyclic,
+		"the value contains itself":       cyclic,
 	} {
 		e := newEcho[*pb.Tree]()
 		e.replace = func(*pb.Tree) *pb.Tree { return result }
