@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/rows"
 )
 
 // processorTime returns what the process has used during work, which includes flushes and compactions.
@@ -82,5 +84,31 @@ func BenchmarkRandomKeys(b *testing.B) {
 			b.ReportMetric(float64(writes)/float64(b.N*keyCount), "ns/write")
 			b.ReportMetric(float64(deletions)/float64(b.N*keyCount), "ns/deletion")
 		})
+	}
+}
+
+// BenchmarkEntries reports the processor time of keys without values, as an index has them. Run it with -benchtime 1x.
+func BenchmarkEntries(b *testing.B) {
+	const keyCount, keysPerCommand = 100_000, 100
+	for name, keyOf := range map[string]func(n uint64) uint64{"random": scattered, "rising": func(n uint64) uint64 { return n }} {
+		for place, inGap := range map[string]bool{"in-gap": true, "outside": false} {
+			b.Run("insert/"+name+"/"+place, func(b *testing.B) {
+				store := openTreeKeys(b, b.TempDir(), Options{})
+				tree := (&rowStore{db: store.db}).NewTree()
+				if inGap {
+					store.db.gaps.record("", "\xff", 0)
+				}
+				took := processorTime(b, func() {
+					for n := range uint64(keyCount) {
+						tree.Set(encodeKey(keyOf(n)), nil)
+						if n%keysPerCommand == 0 { // A loop makes the next write copy nodes of the gaps.
+							firstKeys(tree.Range(rows.Span{From: encodeKey(keyOf(n))}), 1)
+						}
+					}
+				})
+				require.NoError(b, store.close())
+				b.ReportMetric(float64(took)/keyCount, "ns/op")
+			})
+		}
 	}
 }

@@ -175,3 +175,37 @@ func requireBoundedMemory(t *testing.T, s *gapSet) {
 		t.Fatalf("the gaps have %d bytes and the recent keys %d, but the limit is %d", gapBytes, recentBytes, s.bytesMax)
 	}
 }
+
+// scattered returns another key for each number, in no order.
+func scattered(n uint64) uint64 { return n * 0x9e3779b97f4a7c15 }
+
+// The entries of an index come and go among the tombstones of earlier ones. Each comparison stands for a part of a seek.
+func TestListingOfEntriesDoesNotSeekEachOfThem(t *testing.T) {
+	const open = 40
+	compare, comparisons := pebble.DefaultComparer.Compare, new(atomic.Int64)
+	t.Cleanup(func() { pebble.DefaultComparer.Compare = compare })
+	pebble.DefaultComparer.Compare = func(a, b []byte) int {
+		comparisons.Add(1)
+		return compare(a, b)
+	}
+	store := openTreeKeys(t, testDir, new(stepCounter).options(t))
+	tree := (&rowStore{db: store.db}).NewTree()
+	var next uint64
+	advance := func(jobs int) {
+		for range jobs {
+			tree.Set(encodeKey(scattered(next)), nil)
+			tree.Delete(encodeKey(scattered(next - open)))
+			next++
+		}
+	}
+	list := func() { require.Len(t, firstKeys(tree.Range(rows.Span{}), 2*open), open) }
+	advance(4000)
+	for range 3 * open {
+		list()
+		advance(1)
+	}
+	before := comparisons.Load()
+	list()
+	require.Less(t, comparisons.Load()-before, int64(open), "the listing seeks its entries")
+	require.NoError(t, store.close())
+}
