@@ -1,4 +1,4 @@
-package rows_test
+package tables
 
 import (
 	"bytes"
@@ -17,8 +17,8 @@ import (
 	"github.com/oarlock/oarlock/internal/testcluster"
 )
 
-// A history makes random calls to a tree and a plain map.
-type history struct {
+// A treeHistory makes random calls to a tree and a plain map.
+type treeHistory struct {
 	t        *testing.T
 	r        *rand.Rand
 	tree     rows.Tree
@@ -27,7 +27,7 @@ type history struct {
 	deletes  int // in percent
 }
 
-func (h *history) randomKey() string {
+func (h *treeHistory) randomKey() string {
 	n := h.r.IntN(h.keyCount)
 	if h.r.IntN(2) == 0 { // Readers that see few writes must see these.
 		n %= 8
@@ -41,7 +41,7 @@ func (h *history) randomKey() string {
 	return fmt.Sprint(n)
 }
 
-func (h *history) get(key string) {
+func (h *treeHistory) get(key string) {
 	row, found := h.tree.Get([]byte(key))
 	if want, exists := h.want[key]; found != exists || string(row) != want {
 		h.t.Fatalf("Get returns %q for %.20q, not %q", row, key, want)
@@ -49,7 +49,7 @@ func (h *history) get(key string) {
 }
 
 // write usually reads the same row first, and usually keeps about its length.
-func (h *history) write() {
+func (h *treeHistory) write() {
 	key := h.randomKey()
 	h.get(key)
 	if h.r.IntN(4) == 0 {
@@ -71,8 +71,8 @@ func (h *history) write() {
 	clear(row)
 }
 
-// A reader is a loop or a view. It must see the rows as they were at its start.
-type reader struct {
+// A treeReader is a loop or a view. It must see the rows as they were at its start.
+type treeReader struct {
 	next   func() (key, row []byte, ok bool)
 	close  func()
 	unread map[string]string
@@ -81,8 +81,8 @@ type reader struct {
 	copy string
 }
 
-func (h *history) openReader() *reader {
-	r := &reader{unread: maps.Clone(h.want)}
+func (h *treeHistory) openReader() *treeReader {
+	r := &treeReader{unread: maps.Clone(h.want)}
 	if h.r.IntN(2) == 0 {
 		r.next, r.close = iter.Pull2(h.tree.Range(rows.Span{Backward: h.r.IntN(2) == 0}))
 		h.advance(r) // A loop begins only here.
@@ -101,7 +101,7 @@ func (h *history) openReader() *reader {
 	return r
 }
 
-func (h *history) advance(r *reader) (more bool) {
+func (h *treeHistory) advance(r *treeReader) (more bool) {
 	if string(r.row) != r.copy {
 		h.t.Fatalf("a reader sees an overwritten row: %q has become %q", r.copy, r.row)
 	}
@@ -119,8 +119,8 @@ func (h *history) advance(r *reader) (more bool) {
 }
 
 // overlapReaders opens and closes readers in any order, with writes between.
-func (h *history) overlapReaders() {
-	var slots [2]*reader
+func (h *treeHistory) overlapReaders() {
+	var slots [2]*treeReader
 	finish := func(i int) {
 		for more := h.r.IntN(4) > 0; more; { // Some end early.
 			more = h.advance(slots[i])
@@ -149,7 +149,7 @@ func (h *history) overlapReaders() {
 func TestNoReaderOfAMemoryTreeSeesALaterWrite(t *testing.T) {
 	r := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
 	for _, keyCount := range []int{10, 100, 6000} {
-		h := history{t: t, r: r, tree: rows.Memory{}.NewTree(), want: map[string]string{}, keyCount: keyCount}
+		h := treeHistory{t: t, r: r, tree: rows.Memory{}.NewTree(), want: map[string]string{}, keyCount: keyCount}
 		for round := range 24 {
 			h.deletes = []int{5, 5, 95, 95, 95, 30}[round/2%6]
 			for range keyCount {
@@ -165,7 +165,7 @@ func TestNoReaderOfAMemoryTreeSeesALaterWrite(t *testing.T) {
 
 // With -race, this shows that a row is overwritten only after another goroutine has read it.
 func TestViewsOfAMemoryTreeCanBeReadAndClosedBesideWrites(t *testing.T) {
-	h := history{t: t, r: rand.New(rand.NewPCG(testcluster.Seed(t), 0)), tree: rows.Memory{}.NewTree(), want: map[string]string{}, keyCount: 8}
+	h := treeHistory{t: t, r: rand.New(rand.NewPCG(testcluster.Seed(t), 0)), tree: rows.Memory{}.NewTree(), want: map[string]string{}, keyCount: 8}
 	var readers sync.WaitGroup
 	defer readers.Wait()
 	for range 50 {
