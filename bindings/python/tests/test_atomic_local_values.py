@@ -5,6 +5,7 @@ from __future__ import annotations
 import collections
 import contextlib
 import decimal
+import functools
 import itertools
 import random
 import time
@@ -135,11 +136,18 @@ def test_a_sum_of_decimals_that_begins_as_an_int_is_rebuilt() -> None:
     assert till.total == 5
 
 
-def test_the_counts_of_deleted_items_do_not_keep_a_refused_change() -> None:
-    store = store_of(SHAPES[1])()
-    store.tally[2] = 0
+def tally_in_a_copy(self: Any) -> None:
+    self.tally = dict(self.tally)
+    tally_last(self)
+
+
+@pytest.mark.parametrize("update", [tally_last, tally_in_a_copy])
+@pytest.mark.parametrize("deleted", [1, 3, 300])
+def test_the_counts_of_deleted_items_do_not_keep_a_refused_change(deleted: int, update: Method) -> None:
+    store = store_of(SHAPES[1], update=update)()
+    store.tally.update(dict.fromkeys(range(deleted), 0))
     pytest.raises(ValueError, store.add, 2, True)
-    assert store.tally == {}
+    assert store.tally == dict.fromkeys(range(deleted), 0)
 
 
 def test_a_program_that_is_not_atomic_replays_an_undo_alike() -> None:
@@ -222,7 +230,30 @@ def test_a_local_that_the_constructor_fills_after_the_method_stays() -> None:
     assert after_a_refusal(store_of(constructor, mark, nothing))[0].tally == {0: 1, 1: 1}
 
 
-def test_a_local_that_the_method_only_reads_keeps_what_the_constructor_has_derived() -> None:
+@pytest.mark.parametrize("idle", [1, 30, 3000])
+@pytest.mark.parametrize("last", [[], ["a letter"]])
+def test_a_dict_that_the_method_only_reads_keeps_its_empty_values(idle: int, last: list[str]) -> None:
+    store = store_of(SHAPES[1], lambda self: len(self.tally) and None, nothing)()
+    inboxes = {**{number: list[str]() for number in range(idle)}, idle: list(last)}
+    store.tally.update(inboxes)
+    pytest.raises(ValueError, store.add, 2, True)
+    assert list(map(id, store.tally.values())) == list(map(id, inboxes.values())) and store.tally[idle] == last
+
+
+def test_a_container_that_refuses_changes_is_left_to_the_method_that_replaces_it() -> None:
+    class Frozen(dict[int, int]):
+        def clear(self) -> None:
+            raise TypeError("it is frozen")
+
+    def replace(self: Any) -> None:
+        self.tally = Frozen(collections.Counter(self.items))
+
+    store, texts = after_a_refusal(store_of(replace, replace, replace))
+    assert (store.tally, texts) == ({1: 1}, [])
+
+
+@pytest.mark.parametrize("names", [["ada"], ["ada", "bob"]])
+def test_a_local_that_the_method_only_reads_keeps_what_the_constructor_has_derived(names: list[str]) -> None:
     @oarlock.replicated(atomic=True, strict=True, local=["positions", "last"])
     @dataclass
     class Club:
@@ -240,9 +271,9 @@ def test_a_local_that_the_method_only_reads_keeps_what_the_constructor_has_deriv
         def refuse(self) -> None:
             raise ValueError("refused")
 
-    club = Club(["ada", "bob"])
+    club = Club(list(names))
     pytest.raises(ValueError, club.refuse)
-    assert (club.positions, club.last) == ({"ada": 0, "bob": 1}, 1)
+    assert (club.positions, club.last) == (dict(zip(names, itertools.count())), len(names) - 1)
 
 
 # ---- Warnings ----
@@ -313,6 +344,42 @@ def clearing(self: Any) -> None:
 def test_a_method_that_begins_anew_causes_no_warning(rebuild: Method) -> None:
     store, texts = after_a_refusal(store_of(prefilled, rebuild))
     assert (store.tally, texts) == ({0: 1, 1: 1}, [])
+
+
+@pytest.mark.parametrize("constructor_reads_it", [False, True])
+def test_a_cached_property_that_the_method_computes_causes_no_warning_and_no_further_computation(constructor_reads_it: bool) -> None:
+    runs: list[int] = []
+
+    @oarlock.replicated(atomic=True, strict=True, local=["total"])
+    class Till:
+        def __init__(self) -> None:
+            self.amounts: list[int] = []
+            if constructor_reads_it:
+                assert self.total == 0
+
+        @functools.cached_property
+        def total(self) -> int:
+            runs.append(1)
+            return sum(self.amounts)
+
+        @oarlock.after_restore
+        def warm_up(self) -> None:
+            assert self.total >= 0
+
+        @oarlock.command
+        def add(self, amount: int) -> None:
+            vars(self).pop("total", None)
+            self.amounts.append(amount)
+            if amount < 0:
+                raise ValueError("refused")
+
+    till = Till()
+    runs.clear()
+    with undo_warnings() as texts:
+        till.add(1)
+        till.add(2)
+        pytest.raises(ValueError, till.add, -1)
+    assert (till.total, len(runs), texts) == (3, 1, [])
 
 
 def test_an_undo_that_empties_a_field_through_a_local_warns() -> None:

@@ -204,6 +204,14 @@ def test_a_default_that_cannot_be_used_causes_one_warning_that_names_the_field(c
     assert [".added is new" in text and reason in text for text in texts] == [True]
 
 
+def test_a_default_that_cannot_be_copied_stays_outside_the_schema() -> None:
+    class Connection:
+        def __deepcopy__(self, memo: object) -> Any:
+            raise RuntimeError("it cannot be copied")
+
+    assert not [item for item in oarlock.Replica(bank_of(account_with(Any, Connection()))).schema() if " default=" in item]
+
+
 def test_a_factory_that_gives_the_empty_value_causes_no_warning() -> None:
     with recorded() as texts:
         assert not activate(rolling_out(model_with(added=(Set, pydantic.Field(default_factory=Set))), model_with())).added

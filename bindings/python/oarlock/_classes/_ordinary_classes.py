@@ -252,6 +252,10 @@ def _declared_default(cls: Any, name: str, constructor: _Constructor) -> Optiona
     if name in constructor.assigned_by_hand or not _attrs.is_generated(cls.__init__):
         return DeclaredDefault(cls, Obstacle.NOT_CONSTANT)
     if (make := _attrs.constant_default(attribute)) is not None:
+        try:
+            copy_constant(make)
+        except Exception:  # A lock of multiprocessing raises RuntimeError, for example.
+            return DeclaredDefault(cls, Obstacle.NOT_CONSTANT)
         return DeclaredDefault(cls, Obstacle.NOT_IN_SCHEMA, functools.partial(copy_constant, make))
     if attribute.converter is not None:
         return DeclaredDefault(cls, Obstacle.CONVERTED)

@@ -110,17 +110,17 @@ class DerivedValues:
     def __init__(self, cls: type, local: frozenset[str], used: set[str]) -> None:
         members = {name: member for base in reversed(cls.__mro__) for name, member in vars(base).copy().items()}
         self.refilled = local & used & _empty_attributes(cls) if local & used else frozenset()
-        self._properties = [name for name in local if type(members.get(name)) is functools.cached_property]
+        self.properties = {name for name in local if type(members.get(name)) is functools.cached_property}
         self._methods = [member for member in members.values() if type(member) is _CACHED_METHOD]
 
     def __bool__(self) -> bool:
-        return bool(self.refilled or self._properties or self._methods)
+        return bool(self.refilled or self.properties or self._methods)
 
     def forget(self, instance: Any) -> None:
         """Makes them as a restore leaves them. A container is emptied in place, because other objects may refer to it."""
         for method in self._methods:
             method.cache_clear()
-        for name in self._properties:
+        for name in self.properties:
             vars(instance).pop(name, None)
         for name in self.refilled:
             value = getattr(instance, name, None)

@@ -2,21 +2,52 @@
 
 from __future__ import annotations
 
-import itertools
+import collections
 from collections.abc import Callable, Container
-from typing import Any
+from typing import Any, NamedTuple, Optional
 
 from .._values._objects import attributes_of
 from ._derived_values import set_local
 from ._initial_locals import CONTAINERS, IMMUTABLES, is_empty, local_value
 
-LEFTOVERS_MAX = 20  # A dict has no data if so many of its values are empty, such as the counts of deleted items.
+LEFTOVERS_MAX = 1000  # Reading a larger dict before each command would cost too much.
+
+_BUILT_IN = frozenset((*IMMUTABLES, *CONTAINERS, collections.Counter, collections.defaultdict, collections.OrderedDict))
 
 
-def _has_data(value: Any) -> bool:
-    if isinstance(value, dict):
-        return not all(map(is_empty, itertools.islice(dict.values(value), LEFTOVERS_MAX)))
-    return not is_empty(value)
+class _Leftovers(NamedTuple):
+    """A dict with only empty values. Those may be the counts of deleted items, or data such as the position 0."""
+
+    container: dict[Any, Any]
+    entries: list[tuple[Any, Any]]
+
+    def put_back(self, state: Any, name: str) -> None:
+        """Leaves out what the failed command has added."""
+        for _, value in self.entries:
+            if isinstance(value, CONTAINERS):
+                value.clear()
+        _refill(self.container, self.entries)
+        set_local(state, name, self.container)
+
+
+Filled = dict[str, Optional[_Leftovers]]  # The keys are the attributes that are not empty.
+
+
+def _leftovers_in(value: Any) -> Optional[_Leftovers]:
+    """Runs no code of the application, and reads no other value if the last one has data."""
+    if not isinstance(value, dict) or dict.__len__(value) > LEFTOVERS_MAX or not is_empty(next(reversed(dict.values(value)), None)):
+        return None
+    values = list(dict.values(value))
+    return _Leftovers(value, list(dict.items(value))) if _BUILT_IN.issuperset(map(type, values)) and not any(values) else None
+
+
+def _clear(container: Any) -> bool:
+    """Reports whether that has worked. A frozen dict refuses it, and a correct method replaces such a value."""
+    try:
+        container.clear()
+    except Exception:
+        return False
+    return True
 
 
 def _contents(container: Any) -> list[Any]:
@@ -40,16 +71,18 @@ class EmptiedLocals:
     def __init__(self, empty: dict[str, Any]) -> None:
         self.empty = empty
 
-    def with_data(self, state: Any) -> list[str]:
-        """Returns the attributes that hold data. Call it before a command."""
-        return [name for name in self.empty if _has_data(getattr(state, name, 0))]
+    def filled(self, state: Any) -> Filled:
+        """Call it before a command."""
+        return {name: _leftovers_in(value) for name in self.empty if not is_empty(value := getattr(state, name, 0))}
 
-    def rebuild(self, state: Any, had_data: list[str], stored: Container[int], run_methods: Callable[[], None]) -> None:
+    def rebuild(self, state: Any, filled: Filled, stored: Container[int], run_methods: Callable[[], None]) -> None:
         """Empties the attributes, and runs the marked methods. ``stored`` has the ids of the values in the fields."""
         others = {id(value) for name, value in attributes_of(state).items() if name not in self.empty}
         values = {name: local_value(state, name) for name in self.empty}
         values = {name: value for name, value in values.items() if type(value) in IMMUTABLES or _is_own_container(value, stored, others)}
         contents = {name: _contents(value) for name, value in values.items() if isinstance(value, CONTAINERS)}
+        for name in [name for name in contents if not _clear(values[name])]:
+            del values[name], contents[name]
 
         def put_back(name: str) -> None:
             if name in contents:
@@ -61,7 +94,7 @@ class EmptiedLocals:
             return name in contents and local_value(state, name) is not values[name]
 
         def unfilled() -> list[str]:
-            return [name for name in had_data if name in values and not is_replaced(name) and is_empty(local_value(state, name))]
+            return [name for name in filled if name in values and not is_replaced(name) and is_empty(local_value(state, name))]
 
         self._empty(state, values)
         try:
@@ -74,7 +107,10 @@ class EmptiedLocals:
         if kept:  # Their data does not come from the methods, which may have needed it. So those run again.
             self._empty(state, values)
             for name in kept:
-                put_back(name)
+                if (leftovers := filled[name]) is None:
+                    put_back(name)
+                else:
+                    leftovers.put_back(state, name)
             run_methods()
         for name in filter(is_replaced, contents):  # The old container may be a constant of the program.
             put_back(name)

@@ -23,7 +23,7 @@ from .._values._state import CLASSES, base_of
 from .._values._types import SCALARS, Type
 from .._warnings import show_warning
 from ._derived_values import DerivedValues, names_only_assigned, names_used_after_restore, set_local
-from ._emptied_locals import EmptiedLocals
+from ._emptied_locals import EmptiedLocals, Filled
 from ._initial_locals import CONTAINERS, IMMUTABLES, local_value
 from ._unrestored_locals import REFILLS, Moment, UnrestoredLocals, Watched
 
@@ -44,11 +44,11 @@ Saved = list[tuple[_Step, Any, list[Any]]]  # Each value with its contents. Thos
 class Locals(NamedTuple):
     """What an undo needs to know of the local attributes before the command."""
 
-    with_data: list[str]
+    filled: Filled
     seen: Moment
 
 
-NO_LOCALS = Locals([], [])
+NO_LOCALS = Locals({}, [])
 
 
 def _pairs(contents: list[Any]) -> Iterator[tuple[Any, Any]]:
@@ -160,8 +160,9 @@ class FieldUndo:
     def also_empty(self, empty: dict[str, Any]) -> None:
         """Takes the attributes that the constructor of the outermost object has left empty, with their values."""
         root = self._root
-        known = DerivedValues(root.cls, root.local, self._used_after_restore).refilled
-        named = {name: value for name, value in empty.items() if name in self._used_after_restore}
+        derived = DerivedValues(root.cls, root.local, self._used_after_restore)
+        known = derived.refilled
+        named = {name: value for name, value in empty.items() if name in self._used_after_restore and name not in derived.properties}
         self._emptied = EmptiedLocals({name: value for name, value in named.items() if name not in known})
         self._zeros = {name: value for name, value in named.items() if name in known and type(value) in IMMUTABLES}
         self.needs_locals = bool(self._emptied.empty)
@@ -179,7 +180,7 @@ class FieldUndo:
             steps += [_attributes(cls, local | {_PRIVATE}), _private_attributes(local)] if local and is_model(cls) else [_attributes(cls, local)]
             if derived := DerivedValues(cls, local, self._used_after_restore):
                 self._derived[cls] = derived
-            if self._has_methods and (watched := local - derived.refilled - self._only_assigned):
+            if self._has_methods and (watched := local - derived.refilled - derived.properties - self._only_assigned):
                 self._watched[cls], self.needs_locals = sorted(watched), True
         if not steps:
             self._leaves.add(cls)
@@ -204,10 +205,10 @@ class FieldUndo:
 
     def locals_of(self, state: Any, saved: Saved) -> Locals:
         """Call it after ``save``."""
-        with_data = self._emptied.with_data(state)
+        filled = self._emptied.filled(state)
         if self._unrestored.credit <= 0:
             self.needs_locals = bool(self._emptied.empty)
-            return Locals(with_data, [])
+            return Locals(filled, [])
         owners = {id(value): value for _, value, _ in saved}
         watched = (
             Watched(owner, name, name in self._used_after_restore)
@@ -215,7 +216,7 @@ class FieldUndo:
             for name in self._watched.get(type(owner), ())
             if owner is not state or name not in self._emptied.empty
         )
-        return Locals(with_data, self._unrestored.look(watched, owners))
+        return Locals(filled, self._unrestored.look(watched, owners))
 
     def undo(self, state: Any, saved: Saved, before: Locals, clock: Callable[[], float]) -> float:
         """Puts back what has changed, and runs the methods that ``after_restore`` marks. Returns the time of those."""
@@ -243,7 +244,7 @@ class FieldUndo:
     def _run_with_locals(self, state: Any, saved: Saved, before: Locals) -> None:
         stored, watched = {id(value) for _, value, _ in saved}, [each for each, _ in before.seen]
         failed = self._unrestored.look(watched, stored) if watched else []
-        self._emptied.rebuild(state, before.with_data, stored, lambda: self._run_methods(state, saved))
+        self._emptied.rebuild(state, before.filled, stored, lambda: self._run_methods(state, saved))
         if watched:
             self._unrestored.compare(before.seen, failed, self._unrestored.look(watched, stored))
 
