@@ -87,7 +87,7 @@ class RangeWarnings:
         self._report(
             by, Cause.ZONES,
             f"has compared times with and without a time zone. Python would raise TypeError, but an index puts those without a zone first, "
-            f"so a range can yield the wrong rows: give {by[position]} a time zone in every row and bound",
+            f"so a range can yield the wrong rows: give the field {by[position]!r} a time zone in every row and bound",
         )  # fmt: skip
 
     def report_skipped_row(self, by: Names) -> None:
@@ -140,7 +140,7 @@ class RangeWarnings:
                     parts = ", ".join([*by[:position], end]) + ("" if position else ",")
                     self._report(
                         by, Cause.MISSING_VALUES,
-                        f"puts {what} last, so a loop with start has yielded a row whose {by[position]} is {what}: "
+                        f"puts {what} last, so a loop with start has yielded a row whose field {by[position]!r} is {what}: "
                         f"to leave those rows out, pass stop=({parts})",
                     )  # fmt: skip
                 if value != bound:  # The later fields had no say.

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, BinaryIO, NoReturn, Optional, cast
 
 from ._classes._replicated import Method, Model
-from ._connection import Connection, Options, Target
+from ._connection import Connection, Options, Target, for_schema
 from ._decoded_calls import decode_call
 from ._links import BlockingRequests
 from ._machine import Entry
@@ -22,6 +22,7 @@ from ._replica import Replica
 from ._report import Finding
 from ._values._codecs import encoder
 from ._values._forms import DECLARED_FORMS
+from ._values._schema import Schema
 from ._values._types import LOOSE, SCALARS, Type
 
 MakeCall = Callable[[Any, random.Random], object]
@@ -91,17 +92,22 @@ class _Recorder:
 
     requests, client = BlockingRequests(cast(Any, None)), None
 
+    def __init__(self, model: Model, previous: Optional[Model]) -> None:
+        self._model, self._schema = model, None if previous is None else Schema(previous.items)
+
     def encode(self, method: Method, arguments: tuple[Any, ...], named: dict[str, Any]) -> NoReturn:
-        raise _Recorded(method, method.encode_call(arguments, named))
+        call = method.encode_call(arguments, named)
+        raise _Recorded(method, call if self._schema is None else for_schema(self._model, method, arguments, named, call, self._schema))
 
     def call(self, method: Method, arguments: tuple[Any, ...], named: dict[str, Any], options: Options) -> NoReturn:
         self.encode(method, arguments, named)
 
 
-def call_generator(model: Model, kind: str, make_call: Optional[MakeCall]) -> Optional[Callable[[random.Random], bytes]]:
-    """Returns a function that encodes a random "command" or "query", or None if the class has no such method."""
+def call_generator(model: Model, kind: str, make_call: Optional[MakeCall], previous: Optional[Model] = None) -> Optional[Callable[[random.Random], bytes]]:
+    """Returns a function that encodes a random "command" or "query", or None if the class has no such method. The calls of
+    ``make_call`` are encoded as during a rollout from ``previous``, so without the defaults that it lacks."""
     methods = [method for _, method in sorted(model.methods.items()) if method.kind == kind]
-    proxy = new_proxy(Target(cast(Connection, _Recorder()), model.root, Options(None)))
+    proxy = new_proxy(Target(cast(Connection, _Recorder(model, previous)), model.root, Options(None)))
 
     def generate(rng: random.Random) -> bytes:
         if make_call is None:

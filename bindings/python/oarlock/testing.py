@@ -127,7 +127,8 @@ def simulate_calls(
     A write that a ``Table`` refuses fails only its call, on all replicas alike. So it gives a RuntimeWarning, and no finding.
     """
     model = get_model(kind)
-    calls = call_generator(model, "command", command), call_generator(model, "query", query)
+    previous_model = None if previous is None else get_model(previous)
+    calls = call_generator(model, "command", command, previous_model), call_generator(model, "query", query)
     older = None if previous is None else lambda: Replica(previous)
     settings = {"flags": _check_flags(False, True), "seed": seed, "commands": commands}
     if clusters != 0:
@@ -143,7 +144,7 @@ def simulate_calls(
     finally:
         for table, cause in refusals.items():
             show_warning(f"{table} has refused a write in the simulation, as it would on a server: {cause}")
-    if previous is not None and get_model(previous).versions[1] == model.versions[1]:  # Otherwise a migration may convert them.
-        report.unchecked.extend(model.containers.changed_since(get_model(previous).containers))
+    if previous_model is not None and previous_model.versions[1] == model.versions[1]:  # Otherwise a migration may convert them.
+        report.unchecked.extend(model.containers.changed_since(previous_model.containers))
     report.unchecked.extend(losses.values())
     return report

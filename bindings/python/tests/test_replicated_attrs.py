@@ -21,6 +21,7 @@ from one_replica import OneReplica, holder, snapshot_of, start
 from released_attrs import execute, releases_of, replica_of
 
 import oarlock
+import oarlock.testing
 from oarlock.collections import Set
 
 
@@ -104,6 +105,26 @@ def test_a_new_field_gets_its_default_in_the_state_and_from_an_older_caller(cont
     accounts = client.replica.state.accounts
     assert accounts["bob"] == new("bob") and texts == []
     assert hint in (bool, int) or accounts["bob"].added is not accounts["ada"].added
+
+
+def test_a_row_from_an_older_caller_has_the_default_before_the_activation() -> None:
+    old, new = account_with(), account_with(bool, True)
+    with recorded() as texts:
+        client = rolling_out(new, old, oarlock.Table)
+        with client.connect() as bank:
+            bank.put(old("bob"))
+    assert (client.replica.state.accounts["bob"], client.replica._inspection()["notes"], texts) == (new("bob"), [], [])
+
+
+@pytest.mark.parametrize("declare", [attrs.define, dataclasses.dataclass])
+@pytest.mark.parametrize("added", [True, False])
+def test_a_simulated_upgrade_omits_a_new_default_as_a_caller_does(declare: Any, added: bool) -> None:
+    old = declare(type("Account", (), {"__annotations__": {"name": str}}))
+    new = declare(type("Account", (), {"__annotations__": {"name": str, "added": bool}, "added": True}))
+    report = oarlock.testing.simulate_calls(
+        bank_of(new, oarlock.Table), lambda bank, rng: bank.put(new(rng.choice("abc"), added)), previous=bank_of(old, oarlock.Table), clusters=0, commands=20
+    )
+    assert any("rejected until the activation" in line for line in report.unchecked) == (not added)
 
 
 def test_a_loose_field_gets_its_container() -> None:

@@ -77,7 +77,7 @@ def renumber(jobs: Any, listing: Any = iter) -> None:
 
 # Each has the rows, a loop without a warning, a loop with one, its index, and a part of its advice.
 MISTAKES: dict[str, tuple[list[Job], Any, Any, str, str]] = {
-    "zones": ([Job(end=AWARE)], loop(by="end", stop=AWARE), loop(by="end", stop=NAIVE), "'end'", "give end a time zone"),
+    "zones": ([Job(end=AWARE)], loop(by="end", stop=AWARE), loop(by="end", stop=NAIVE), "'end'", "give the field 'end' a time zone"),
     "None": ([Job()], loop(by="end", start=AWARE, stop=(None,)), loop(by="end", start=AWARE), "'end'", "pass stop=(None,)"),
     "None after a cursor": ([Job()], loop(by="end", start=(AWARE, 0)), loop(by="end", start=AWARE, reverse=True), "'end'", "pass stop=(None,)"),
     "None in a later field": (

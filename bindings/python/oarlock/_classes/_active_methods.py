@@ -27,7 +27,7 @@ class ActiveMethod:
         self._labels = model.labels
         self._method = next((method for method in model.methods.values() if method.call.path == path), None)
         if self._method is not None:
-            self._call = schema.for_decoding(types.of(self._method.call))
+            self._call = schema.for_decoding(types.of(self._method.call), (table.row for table in model.tables))
             self._labels = {**{t.path: t.cls.__name__ for t in self._call.walk() if t.cls and (t.has_fields or t.members)}, **model.labels}
             self._complete = types.covers(self._call)
             self._decoders = {field.key: (field.name, decoder(field.type, Rules.CALL)) for field in self._call.fields}

@@ -41,7 +41,7 @@ class _Warnings(RangeWarnings):
 
     def show(self, text: str, topic: str, cause: Cause) -> None:
         if cause is Cause.ZONES:  # The data causes it, so a unit test may never see it.
-            self._advice.add(f"{self._where}: {text}")
+            self._advice.add(f"{self._where}: {text}. This line stays until the server restarts, also after you have corrected the rows")
         self._warn(f"{self._where}: {text}", f"{self._where} {topic}")
 
     def report_held_rows(self) -> None:
@@ -155,7 +155,7 @@ class Indexes:
         if any(map(self._declared.needs_declared_index, names)):  # The error cannot name the way out, because old logs have its text.
             text = (
                 f"commands fail if they loop over {self._declared.where} by a Decimal or a timedelta that is in no declared index: "
-                f"add {listed(names)} to the indexes of that Table"
+                f"add {listed(names)} to the indexes of that Table, and keep the field's type, although their error asks for another one"
             )
             self.advice.add(text)
             self._warn(text, "")

@@ -15,7 +15,10 @@ from ._types import SCALARS, Field
 _MIGRATE = "set the field in a migration (docs/python/changing-a-class.md#convert-the-state)"
 
 _REASONS = {
-    Obstacle.NOT_ACTIVE: "the release is not active yet: until then, read the field only in a new method, or in a new version of a method",
+    Obstacle.NOT_ACTIVE: (
+        "the release is not active yet (only the rows of a Table have the default at once): until then, use the field, and what "
+        "after_restore derives from it, only in a new method, or in a new version of a method"
+    ),
     Obstacle.NOT_IN_SCHEMA: f"the group's schema lacks that default, as it does while a member has oarlock 0.9.0 or another default: {_MIGRATE}",
     Obstacle.NOT_CONSTANT: f"that may differ between servers: use a constant, or {_MIGRATE}",
     Obstacle.CONVERTED: f"servers run no converter: remove the converter, or {_MIGRATE}",
