@@ -46,7 +46,8 @@ const (
 //	Atomic      string           // "on" if the active schema makes commands atomic, "off" if not; empty without a schema
 //
 // In the result of Server.Upgrade, WaitingCount is the number of schema items that a member's program adds or removes, and
-// that wait for the activation. Waiting has the first 20 of them.
+// that wait for the activation. Waiting has the first 20 of them. The positions of a Go command's fields count only if nothing
+// else waits.
 //
 // In the default group, Catalog is true if the cluster has a catalog of shards, and CatalogStarting while it creates one.
 type UpgradeStatus = wire.UpgradeStatus

@@ -93,14 +93,19 @@ func wantedRules(active wire.Rules, programs []memberProgram) (wantedVersion uin
 }
 
 // waitingChanges returns the items that a member has but that are not active, and the active items that a member lacks. The
-// switch of atomic commands comes first, so that a shortened list has it.
+// switch of atomic commands comes first, so that a shortened list has it. The positions of a Go command's fields only repeat
+// those fields, so they are left out unless nothing else waits.
 func waitingChanges(active wire.Rules, programs []memberProgram) []UpgradeChange {
-	var atomic, others []UpgradeChange
+	var atomic, positions, others []UpgradeChange
 	note := func(item string, removes bool) {
-		if slices.Contains(wire.AtomicItems, item) {
-			atomic = append(atomic, UpgradeChange{Item: item, Removes: removes})
-		} else {
-			others = append(others, UpgradeChange{Item: item, Removes: removes})
+		change := UpgradeChange{Item: item, Removes: removes}
+		switch path, _, _ := strings.Cut(item, " "); {
+		case slices.Contains(wire.AtomicItems, item):
+			atomic = append(atomic, change)
+		case strings.Contains(path, ".#"): // as in "command:login.#6 Agent"
+			positions = append(positions, change)
+		default:
+			others = append(others, change)
 		}
 	}
 	_, added := wantedRules(active, programs)
@@ -115,6 +120,9 @@ func waitingChanges(active wire.Rules, programs []memberProgram) []UpgradeChange
 		if slices.ContainsFunc(programs, lacksItem) {
 			note(item, true)
 		}
+	}
+	if len(atomic)+len(others) == 0 {
+		return positions
 	}
 	return append(atomic, others...)
 }
