@@ -173,7 +173,7 @@ func (d *decoder) unknownNumberError(n *node, number string) error {
 		return d.named(&LackError{n.missingNumberError("the command uses", number)})
 	}
 	return d.named(fmt.Errorf("%s has no field %s in the group's active schema; a new field becomes active when every member has it, "+
-		"and an extension never does", n.place(), number))
+		"but a removed field or an extension never does", n.place(), number))
 }
 
 // clearOneof does what setting a dropped member of the oneof would do to the others. name may be empty.

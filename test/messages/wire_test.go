@@ -144,7 +144,7 @@ func TestUnusualWireBytesAreAccepted(t *testing.T) {
 
 // These texts can be the results of committed commands, so they must never change.
 func TestInvalidWireBytesAreRefusedWithTheirPlace(t *testing.T) {
-	const inactive = " in the group's active schema; a new field becomes active when every member has it, and an extension never does"
+	const inactive = " in the group's active schema; a new field becomes active when every member has it, but a removed field or an extension never does"
 	for s, texts := range map[server]map[string]string{
 		newEcho[*pb.Kinds]().server: {
 			"\x00":                              "command: a tag has an invalid number or wire type",
