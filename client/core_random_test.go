@@ -90,9 +90,10 @@ func (m *model) check(t require.TestingT) {
 	for _, s := range m.core.sessions {
 		m.core.recall(s.loan)
 		require.True(t, s.isEmpty())
+		require.Zero(t, s.pending)
 	}
 	require.False(t, m.lostSeen)
-	require.LessOrEqual(t, m.mostSessions, sessionsMax)
+	require.LessOrEqual(t, m.mostSessions, sessionsMax+stalledSessionsMax)
 }
 
 func drawFaults(t *rapid.T) modelFaults {

@@ -11,8 +11,12 @@ import (
 // one at a time, and closes them when they are no longer used (design/clients.md#local-path).
 
 const (
-	// sessionsMax is the most sessions that a client has in one group.
+	// sessionsMax is the most sessions that a client uses in one group, apart from stalled ones.
 	sessionsMax = 16
+	// stalledSessionsMax is the most stalled sessions that the client replaces. A leader lets as many new commands wait.
+	stalledSessionsMax = 64
+	// stallTimeMin keeps responses that only arrive out of order from counting as a stall.
+	stallTimeMin = 50 * time.Millisecond
 	// extraSessionPause is how long the client waits before opening an extra session, after a session was refused or has
 	// expired. Without the pause, it would keep evicting other sessions from the group's full session table.
 	extraSessionPause = 10 * time.Second
@@ -51,8 +55,9 @@ func (c *core) sendInSessions(l *link) {
 		}
 	})
 	for k := c.queuedProposals.first; k != nil; k = c.queuedProposals.first {
-		s := c.sessionWithCapacity()
-		if s == nil && !c.openSession(l) && c.recallLoans() {
+		s, mayAdd := c.sessionWithCapacity()
+		expectsSession := mayAdd && c.openSession(l)
+		if s == nil && !expectsSession && c.recallLoans() {
 			c.noLoanBefore = c.now + loanPause
 			continue
 		}
@@ -71,14 +76,24 @@ func (c *core) sendInSessions(l *link) {
 	}
 }
 
-// sessionWithCapacity returns the oldest session whose window is not full, so that the newer ones become unused first.
-func (c *core) sessionWithCapacity() *session {
+// sessionWithCapacity returns the oldest session whose window is not full, so that the newer ones become unused first. If
+// there is none within the client's limits, it reports whether those allow a further session.
+func (c *core) sessionWithCapacity() (_ *session, mayAdd bool) {
+	var used, capacity uint64
 	for _, s := range c.sessions {
-		if !s.isFull() && s.loan == nil {
-			return s
+		switch {
+		case !s.isFull() && s.loan == nil:
+			return s, false
+		case s.isStalled(c.now):
+			capacity += s.pending
+		default:
+			used, capacity = used+1, capacity+s.size
+		}
+		if used == sessionsMax || capacity >= uint64(c.options.OutstandingMax) {
+			return nil, false
 		}
 	}
-	return nil
+	return nil, len(c.sessions) < sessionsMax+stalledSessionsMax
 }
 
 // forEachResend visits the proposals in state callAwaitingResend. It visits them in arrival order across all sessions, so
@@ -108,14 +123,11 @@ func (c *core) forEachResend(visit func(*call)) {
 	}
 }
 
-// openSession requests another session for the queued proposals, if the limits allow it. It returns true if the request
-// has been sent or will be sent.
+// openSession requests another session for the queued proposals, unless an extra one must wait. It returns true if the
+// request has been sent or will be sent.
 func (c *core) openSession(l *link) bool {
-	if n := len(c.sessions); n > 0 {
-		capacity := uint64(n) * c.sessions[0].size
-		if n == sessionsMax || capacity >= uint64(c.options.OutstandingMax) || c.now < c.extraSessionAt || c.resendCount > 0 {
-			return false
-		}
+	if len(c.sessions) > 0 && (c.now < c.extraSessionAt || c.resendCount > 0) {
+		return false
 	}
 	if !c.sessionOpening && c.maySend(l, 0) {
 		c.sessionOpening = true
@@ -264,6 +276,7 @@ type window struct {
 	slots       []*call // calls by sequence number; doubles on demand, because a client may have many windows
 	size        uint64
 	floor, next uint64
+	pending     uint64        // the number of calls in slots
 	loan        *loan         // set while the session is lent; the loan then assigns new sequence numbers
 	usedAt      time.Duration // when the client sent the latest request that is known to have renewed the session
 	// The sequence numbers in [refusedFrom, refusedEnd) will never be executed, as provesRefusal has shown.
@@ -277,6 +290,12 @@ func (w *window) at(sequence uint64) *call { return *w.slot(sequence) }
 func (w *window) slot(sequence uint64) **call { return &w.slots[sequence&uint64(len(w.slots)-1)] }
 
 func (w *window) isFull() bool { return w.next >= w.floor+w.size }
+
+// isStalled reports whether the window is full although most of its calls have ended. Its oldest call may be a new command,
+// which the leader keeps for up to 30 s (design/upgrades.md#new-commands).
+func (w *window) isStalled(now time.Duration) bool {
+	return w.loan == nil && w.isFull() && w.pending <= w.size/2 && now-w.at(w.floor).sentAt >= stallTimeMin
+}
 
 // provesRefusal is called when the session has refused k because its cache of results is full. It reports whether this
 // proves that no attempt with k's sequence number is ever executed (design/clients.md#full-caches).
@@ -315,11 +334,13 @@ func (w *window) add(k *call) {
 	}
 	*w.slot(k.sequence) = k
 	w.next++
+	w.pending++
 }
 
 // remove frees the slot of k, and raises the floor to the lowest sequence number that is still pending.
 func (w *window) remove(k *call) {
 	*w.slot(k.sequence) = nil
+	w.pending--
 	if w.loan != nil {
 		w.loan.slot(k.sequence).Store(nil)
 	}

@@ -197,6 +197,36 @@ func TestProposalWaitsWhileTheSessionWindowIsFull(t *testing.T) {
 	require.EqualValues(t, 2, s.sent[id][0].Floor)
 }
 
+func TestAStalledSessionIsReplacedOnlyUntilItsOldestCallEnds(t *testing.T) {
+	s := newCoreDriver(t, coreOptions{OutstandingMax: 256})
+	for i := range 2000 {
+		s.start(OpPropose, fmt.Sprint(i))
+	}
+	id := s.connectAndOpenSession("one")
+	takeAll := func() (all []wire.ClientRequest) {
+		all, s.sent[id] = s.sent[id], nil
+		return all
+	}
+	first := takeAll()
+	for _, r := range first[1:] {
+		s.succeed(id, r)
+	}
+	require.Empty(t, s.sent[id], "the last response may be on its way")
+	s.advanceToDeadline()
+	require.Less(t, s.now, time.Second)
+	open := s.takeRequest(id, wire.MethodSessionOpen)
+	s.respond(id, wire.AppendClientSession(nil, open.ID, wire.ClientSession{Session: wire.SessionIDMin, ExpiryNanos: int64(time.Hour)}))
+	second := takeAll()
+	require.Len(t, second, 256)
+
+	s.succeed(id, first[0])
+	require.Len(t, takeAll(), 256)
+	for _, r := range second {
+		s.succeed(id, r)
+	}
+	require.Empty(t, s.sent[id], "the first session has as many calls as the client may have")
+}
+
 func TestRepeatedRedirectsAreFollowedWithBackoff(t *testing.T) {
 	s := newCoreDriver(t, coreOptions{Addresses: []string{"one"}, Sessionless: true})
 	s.start(OpPropose, "a")

@@ -4,15 +4,19 @@ import (
 	"context"
 	"io"
 	"math/rand/v2"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/bubble"
+	"github.com/oarlock/oarlock/internal/slowtest"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
@@ -111,6 +115,29 @@ func TestOnlyANewCommandWaitsForTheCheckOfANewTable(t *testing.T) {
 		require.Empty(t, outcome)
 		require.NoError(t, <-outcome)
 		require.Equal(t, map[int]bool{-1: true}, o.notes())
+	})
+}
+
+// Each new command keeps the floor of a session from rising, and there are more of them than a client usually has sessions.
+func TestNewCommandsAmongManyOthersDoNotStopTheirClient(t *testing.T) {
+	slowtest.Mark(t)
+	withSlowCheck(t, 25*time.Second, func(t *testing.T, o *tableRollout) {
+		var outcomes []<-chan error
+		for id := range 18 {
+			outcomes = append(outcomes, o.startNote(t.Context(), o.Client(), id))
+			var callers sync.WaitGroup
+			for range wire.SequenceWindow - 1 {
+				callers.Go(func() {
+					_, err := o.shop.propose(t.Context(), o.Client(), request{gift, 1})
+					assert.NoError(t, err)
+				})
+			}
+			callers.Wait()
+			require.Empty(t, outcomes[0], "other commands have waited for the activation, behind %d new ones", id)
+		}
+		for _, outcome := range outcomes {
+			require.NoError(t, <-outcome)
+		}
 	})
 }
 
