@@ -16,6 +16,7 @@ type rollbacks struct {
 	basePart
 	lastAppended  raft.Index // the latest rollback entry in the log
 	lastReported  raft.Index // the latest entry for which EventRollback was emitted
+	lastDropsAt   raft.Index // the latest rollback that reportDrops has seen
 	storedNext    raft.Index // the end of the log when the replica started
 	runningTrials int        // the number of trial restores and replays in the apply queue
 	replayedFor   uint64     // the upload for which this server reports what its replay has dropped, or 0
@@ -213,10 +214,7 @@ func (b *rollbacks) checkBackupVersion(state wire.RollbackState) error {
 
 // reportFinished emits an event for a rollback that was executed since the last turn.
 func (b *rollbacks) reportFinished() {
-	if b.replayedFor != 0 && b.replayedFor != b.r.applier.OpenUpload() {
-		b.replayedFor = 0
-		defer b.r.reportReplayedData(nil) // The rollback's own report must come first, or a status could have neither.
-	}
+	b.reportDrops()
 	if at := b.r.applier.LastRollback(); at > b.lastReported {
 		b.lastReported = at
 		if b.unused && b.r.isOnlyVoter() {
@@ -225,9 +223,27 @@ func (b *rollbacks) reportFinished() {
 		b.unused = false
 		b.r.snapshots.noteRollback()
 		b.r.emitEvent(Event{Kind: EventRollback, Index: at})
+	}
+}
+
+// reportDrops updates the server's report of dropped data after a rollback, or after an upload has closed.
+func (b *rollbacks) reportDrops() {
+	if b.replayedFor != 0 && b.replayedFor != b.r.applier.OpenUpload() {
+		b.replayedFor = 0
+		defer b.r.reportReplayedData(nil) // The rollback's own report must come first, or a status could have neither.
+	}
+	if at := b.r.applier.LastRollback(); at > b.lastDropsAt {
+		b.lastDropsAt = at
 		if b.isNew(at) {
 			b.r.reportDroppedData(b.r.applier.DroppedByRollback())
 		}
+	}
+}
+
+// addStatus makes the server's report cover every entry that the status shows as applied. The next turn may come much later.
+func (b *rollbacks) addStatus(*GroupStatus) {
+	if b.r.stopErr == nil {
+		b.reportDrops()
 	}
 }
 

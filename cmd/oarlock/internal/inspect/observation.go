@@ -42,6 +42,29 @@ func (c Cluster) Observe(group raft.GroupID, timeout time.Duration, unlisted boo
 	return o
 }
 
+// AskCaughtUp asks all members for the status of one group, or of all groups if group is 0. For up to timeout, it asks again
+// until they have executed every entry that was committed at their first answers.
+func (c Cluster) AskCaughtUp(group raft.GroupID, timeout time.Duration) []Answer {
+	ask := func() []Answer {
+		listed := creditAnswers(c.askAllMembers(group, timeout))
+		return sortAnswers(slices.Concat(listed, c.askUnlistedMembers(withoutShards(listed), group, timeout)))
+	}
+	answers, committed := ask(), make(map[raft.GroupID]raft.Index)
+	for _, a := range answers {
+		for _, g := range a.Status.Groups {
+			committed[g.Group] = max(committed[g.Group], g.Commit)
+		}
+	}
+	lags := func(a Answer) bool {
+		return slices.ContainsFunc(a.Status.Groups, func(g client.GroupStatus) bool { return !g.Witness && g.Applied < committed[g.Group] })
+	}
+	const pause = 50 * time.Millisecond
+	for end := time.Now().Add(timeout); slices.ContainsFunc(answers, lags) && time.Now().Before(end); answers = ask() {
+		time.Sleep(pause)
+	}
+	return answers
+}
+
 func (c Cluster) observeOnce(group raft.GroupID, timeout time.Duration) (o Observation) {
 	o.Listed = creditAnswers(c.askAllMembers(group, timeout))
 	if group == 0 && showsCatalog(o.Listed, true) {
