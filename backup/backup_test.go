@@ -223,6 +223,7 @@ func TestErrorsIncludeThePathAndAdvice(t *testing.T) {
 		"it ends too early, after 100 bytes; use another copy of it, or another backup":      taken[:100],
 		"newer version of oarlock: format 3, but this version reads up to 2; update oarlock": newer,
 		"not a backup of oarlock": []byte("#!/bin/sh\necho hello\n"),
+		"not a backup of oarlock: it is compressed with gzip; unpack it": []byte("\x1f\x8b\x08\x00\x00\x00\x00\x00\x00\x03"),
 	} {
 		path := filepath.Join(t.TempDir(), "x.backup")
 		require.NoError(t, os.WriteFile(path, content, 0o600))

@@ -333,13 +333,17 @@ func (e *earlyWriteCheck) noteRequiredSnapshot(index raft.Index) {
 	}
 }
 
-const earlyWriteAdvice = "start the previous program on every server, which then executes the refused commands and timers; " +
-	"until then, keep every server's state; afterwards, release a program that writes the table only in a new version; to accept " +
-	"the loss instead, force all replicas to be equal, and run `oarlock verify --dismiss`"
+const (
+	earlyWriteAdvice = "start the previous program on every server, which then executes the refused commands and timers; " +
+		"until then, keep every server's state; afterwards, release a program that writes the table only in a new version; to accept " +
+		"the loss instead, replace any state that differs, and run `oarlock verify --dismiss`"
+	earlyTimerAdvice = "start the previous program on every server, which then executes the refused timers; afterwards, release " +
+		"a program that writes the table only once it is active; to give up that work instead, run `oarlock verify --dismiss`"
+)
 
 var (
 	errEarlyWriteOfTimer = errors.New("this program has refused the work of a timer because it writes " + wire.EarlyWriteCause +
-		", and no caller can repeat that work; " + earlyWriteAdvice)
+		", and no caller can repeat that work; " + earlyTimerAdvice)
 	errEarlyWriteDiffers = errors.New("this program has refused commands because they write " + wire.EarlyWriteCause +
 		", and another server has completed them, so this server lacks acknowledged writes; " + earlyWriteAdvice)
 	errEarlyWriteUnproven = errors.New("this program has refused old commands of the log because they write " +

@@ -53,6 +53,16 @@ func (u *upgrades) tableBlockers(now time.Duration, next wire.Rules, programs []
 	return l.tables.obstacles
 }
 
+// withOwnTimer adds a refused timer of the leader that no plan has found, as during a hold.
+func (u *upgrades) withOwnTimer(blockers []UpgradeBlocker) []UpgradeBlocker {
+	r := u.r
+	own := UpgradeBlocker{Server: r.shared.identity.Server, Reason: earlyTimerReason}
+	if r.replay.early.awaitsDismissal(r.replay.early.writes()) && !slices.Contains(blockers, own) {
+		return append(blockers, own)
+	}
+	return blockers
+}
+
 // isTableDueBesideTimers reports whether the due rules activate a table that a timer could write to before their entry.
 func (u *upgrades) isTableDueBesideTimers() bool {
 	r, due := u.r, u.leader.due
@@ -122,7 +132,7 @@ const (
 		"since its start: wait until it has executed its log"
 	earlyWriteReason = "its program has refused commands that write to a table which is not active yet, and the previous program " +
 		"may have completed them: " + earlyWriteAdvice
-	earlyTimerReason = "its program has refused the work of a timer that writes to a table which is not active yet: " + earlyWriteAdvice
+	earlyTimerReason = "its program has refused the work of a timer that writes to a table which is not active yet: " + earlyTimerAdvice
 )
 
 // noteCheck takes the verdict from the published reports of a check.

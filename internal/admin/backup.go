@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/oarlock/oarlock/backup"
@@ -134,8 +135,8 @@ func (b groupBackup) openAnywhere(ctx context.Context) (*remote.Download, error)
 			err = refuseShards(ctx, download.Stream)
 		}
 		if err == nil {
-			if j := s.Judge(); j.Source == fitness.Suspect {
-				b.options.notify("%sthe backup may hold a wrong state: server %d %s; run `oarlock verify`", WarningPrefix, s.Server, j.SourceReason)
+			if doubt := describeDoubt(&s); doubt != "" {
+				b.options.notify("%sthe backup may hold a wrong state: server %d %s", WarningPrefix, s.Server, doubt)
 			}
 			return download, nil
 		}
@@ -198,4 +199,16 @@ func refuseShards(ctx context.Context, server *remote.Stream) error {
 		return errHasShards
 	}
 	return err
+}
+
+// describeDoubt says why a server's state may be wrong and what to do, or returns "".
+func describeDoubt(s *remote.Answer) string {
+	switch j := s.Judge(); {
+	case j.Source != fitness.Suspect:
+		return ""
+	case strings.Contains(s.Replica().Checks.ReplayDiffers, wire.EarlyWriteCause): // A check may find all states equal.
+		return "has refused writes " + wire.EarlyWriteCause + "; follow the advice of `oarlock status`, and then take a new backup"
+	default:
+		return j.SourceReason + "; run `oarlock verify`"
+	}
 }

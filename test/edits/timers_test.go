@@ -2,6 +2,7 @@ package edits
 
 import (
 	"fmt"
+	"io"
 	"maps"
 	"math/rand/v2"
 	"strconv"
@@ -177,6 +178,21 @@ func TestATimerThatFailsAlikeOnAllServersKeepsTheWayBackOpen(t *testing.T) {
 		o.restartAll(withEarlyIndex, false)
 		require.False(t, o.isIndexActive())
 		o.goBack()
+	})
+}
+
+func TestALostTimerIsNamedDuringAHoldAndByABackup(t *testing.T) {
+	withTimedShop(t, 3, func(t *testing.T, o *tableRollout) {
+		o.loseTimer()
+		blockers := o.upgrade(client.UpgradeShow).Blockers
+		require.Len(t, blockers, 1)
+		require.Regexp(t, "the work of a timer.*to give up that work", blockers[0].Reason)
+		var notices []string
+		_, err := o.Client().Backup(t.Context(), io.Discard, client.BackupOptions{Notice: func(text string) { notices = append(notices, text) }})
+		require.NoError(t, err)
+		require.Contains(t, fmt.Sprint(notices), "has refused writes to a table that is not active yet")
+		o.dismiss()
+		require.Empty(t, o.upgrade(client.UpgradeShow).Blockers)
 	})
 }
 

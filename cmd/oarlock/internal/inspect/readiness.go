@@ -392,7 +392,7 @@ func (r Readiness) explain(g client.GroupStatus) string {
 	case g.StoreDeleted:
 		return "; do not restart it; `oarlock status` says how to save the data"
 	case g.Checks.ReplayDiffers != "":
-		return "; do not restart another server: " + g.Checks.ReplayDiffers
+		return "; do not restart another server with this program: " + g.Checks.ReplayDiffers
 	case g.Fenced != "" || g.Born && cmp.Or(g.Refusal, g.NoSnapshot) != "":
 		return ": " + cmp.Or(g.Fenced, g.Refusal, g.NoSnapshot)
 	case g.Checks.Quarantined:
