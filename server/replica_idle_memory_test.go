@@ -27,6 +27,11 @@ func TestQuietReplicaDoesNotKeepTheMemoryOfABurst(t *testing.T) {
 			c.write(2, 1, 100)
 			time.Sleep(5 * time.Second)
 		}
+		synctest.Wait()
+		before := map[raft.ServerID]int{}
+		for _, m := range c.members {
+			before[m.id], _ = server.MemoryOfGroup(m.server, 2)
+		}
 		c.atLeader(func(ctx context.Context, s *server.Server) error {
 			if st, _ := s.GroupStatus(2); st.Role != raft.RoleLeader {
 				return server.ErrNotLeader
@@ -52,8 +57,9 @@ func TestQuietReplicaDoesNotKeepTheMemoryOfABurst(t *testing.T) {
 		for _, m := range c.members {
 			require.Zero(t, m.server.Status().TailBytes, "server %d", m.id)
 			bytes, largest := server.MemoryOfGroup(m.server, 2)
-			t.Logf("server %d: %d bytes", m.id, bytes)
-			require.Less(t, bytes, 25<<10, "server %d: %v", m.id, largest)
+			t.Logf("server %d: %d bytes, and %d before the burst", m.id, bytes, before[m.id])
+			require.Less(t, bytes, before[m.id]+2<<10, "server %d: %v", m.id, largest)
+			require.Less(t, bytes, 26<<10, "server %d: %v", m.id, largest)
 		}
 		c.write(2, 1, 100)
 		c.requireNothingLost()
