@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock"
-	"github.com/oarlock/oarlock/internal/testcluster"
+	"github.com/oarlock/oarlock/examples/internal/exampletest"
 )
 
 // This file has the recipes of docs/go/tables.md for updates and for pages.
@@ -116,9 +116,12 @@ var takeNotes = oarlock.NewCommand(notebookModel, "take", func(s *notebook, _ oa
 })
 
 func startNotebook(t *testing.T) (context.Context, *oarlock.Node) {
-	ctx, c := testcluster.Context(t), testcluster.New[*oarlock.Node](t)
-	o := oarlock.Options{Cluster: t.Name(), ID: 1, Dir: c.Dir(1), Machine: notebookModel.New(), Logger: slog.New(slog.DiscardHandler)}
-	node := c.Add(1)(oarlock.Run(ctx, o, oarlock.Member{ID: 1, Address: c.Address(1)}))
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+	t.Cleanup(cancel)
+	o := oarlock.Options{Cluster: t.Name(), ID: 1, Dir: t.TempDir(), Machine: notebookModel.New(), Logger: slog.New(slog.DiscardHandler)}
+	node, err := oarlock.Run(ctx, o, oarlock.Member{ID: 1, Address: fmt.Sprint("127.0.0.1:", exampletest.FreePorts(t, 1))})
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, node.Close()) })
 	require.NoError(t, node.WaitReady(ctx))
 	return ctx, node
 }

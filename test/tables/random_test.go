@@ -367,8 +367,10 @@ func TestTablesEqualPlainMapsThroughReleasesRestartsAndRollbacks(t *testing.T) {
 func TestStatesHaveEqualHashesExactlyIfTheyAreEqual(t *testing.T) {
 	r, m := rand.New(rand.NewPCG(testcluster.Seed(t), 0)), releases[0]()
 	states, hashes := map[uint64]string{}, map[string]uint64{}
-	fields := []string{"Count", "Name", "Data", "Ratio", "Seen", "Address", "Inner", "Parts", "Pair", "Cells", "Urgency",
-		"Done", "Extra", "Others", "Slots", "Notes", "Stamp", "Amount", "Card"}
+	fields := []string{
+		"Count", "Name", "Data", "Ratio", "Seen", "Address", "Inner", "Parts", "Pair", "Cells", "Urgency",
+		"Done", "Extra", "Others", "Slots", "Notes", "Stamp", "Amount", "Card",
+	}
 	for range 1500 {
 		kept, field := pathsOf(m.Schema(), m.Schema()), pick(r, fields...)
 		for _, other := range fields {

@@ -162,13 +162,17 @@ type plan struct {
 	steps []step
 }
 
-// newPlan chooses a cluster configuration, and draws the steps from a random subset of the moves that apply to it. If the
-// list of words names moves, it uses those instead. The run also meets the conditions in that list. The name of a
-// scene alone gives the plan of that scene.
+// newPlan returns the plan of the scene that the only word names, or else a random one.
 func newPlan(seed uint64, words []string) (plan, error) {
 	if at := slices.IndexFunc(scenes, func(s scene) bool { return slices.Equal(words, []string{s.name}) }); at >= 0 {
 		return scenes[at].plan(), nil
 	}
+	return randomPlan(seed, words)
+}
+
+// randomPlan chooses a cluster configuration, and draws the steps from a random subset of the moves that apply to it. If the
+// list of words names moves, it uses those instead. The run also meets the conditions in that list.
+func randomPlan(seed uint64, words []string) (plan, error) {
 	random, surroundings := rand.New(rand.NewPCG(seed, 0)), rand.New(rand.NewPCG(seed, 2))
 	only := slices.DeleteFunc(slices.Clone(words), func(word string) bool { return conditions[word] != nil })
 	for attempt := range uint64(10_000) {
