@@ -450,6 +450,7 @@ func (c *stateChecks) restart(now time.Duration, j *restoreJob) {
 	} else {
 		c.r.replacement.finishInstall(now, j.restoredIndex)
 	}
+	c.r.hashes.measureAfterRestore(j.stored.Snapshot)
 }
 
 // setProblem sets or removes a problem of this group in the server's status, and reports whether it is new.

@@ -1,6 +1,11 @@
 package server
 
-import "time"
+import (
+	"time"
+
+	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/raft"
+)
 
 // A snapshot copies every row of a state's tables, however few have changed, and a state hash reads none of them. This file
 // estimates what the rows cost, for the schedule of snapshots and for Close (design/snapshots.md#tables).
@@ -39,6 +44,17 @@ func (s *snapshotter) restoreTime() time.Duration {
 		return time.Duration(float64(last.took) * float64(s.bytes) / float64(last.bytes))
 	}
 	return s.duration + (restoresPerRowWrite-1)*s.writeTime // The capture encodes the other fields, and counts only once.
+}
+
+// measureAfterRestore times a hash of a large state with tables. Until the first state check, Close would otherwise judge
+// the hash by the size of the rows, and store none. Small states are left out, so that many shards start no slower.
+func (h *stateHashes) measureAfterRestore(restored raft.SnapshotMeta) {
+	r := h.r
+	seemsSlow := time.Duration(restored.Size)*snapshotTimePerByte > time.Second
+	isNeeded := seemsSlow && r.applier.Program().HasTables && r.replay.enabled
+	if isNeeded && r.hasState() && len(h.running) == 0 {
+		h.addObserveJob(true, hashOnRequest, func(time.Duration, apply.Observation) {})
+	}
 }
 
 // rowsWriteTime estimates how long a snapshot takes to write rows, from their size and the time that building them took.

@@ -259,6 +259,22 @@ func TestCloseAfterARestartJudgesTablesByTheirRestore(t *testing.T) {
 	}
 }
 
+func TestCloseRightAfterAStartFromABackupStoresAHashOfLargeTables(t *testing.T) {
+	slowtest.Mark(t)
+	inBubble(t, func(t *testing.T) {
+		costs := tableCosts(10*time.Second, 50*time.Second)
+		costs.pieces = 32 << 20 / apply.BufferBytes
+		old := startRowServer(t, costs, nil)
+		s := rowServer{newCluster(t, 1, costs.runOn).members[0], costs}
+		require.NoError(t, s.restore(old.takeBackup(false), 0))
+		s.start()
+		for s.status().Role != raft.RoleLeader {
+			time.Sleep(saleTime)
+		}
+		require.Equal(t, closeOutcome{hasHash: true}, s.sellAndClose())
+	})
+}
+
 func TestCloseStoresAHashWhileAnEarlierSnapshotOfTablesOutlastsIt(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		costs := tableCosts(time.Millisecond, time.Millisecond)
