@@ -214,14 +214,21 @@ func TestADismissalCoversTheLaterTimersOfItsBuild(t *testing.T) {
 }
 
 func TestADismissalDoesNotCoverTheTimersOfAnotherBuild(t *testing.T) {
-	withTimedShop(t, 1, func(t *testing.T, o *tableRollout) {
-		o.loseTimer()
-		o.dismiss()
-		require.Empty(t, o.awaitChecks())
-		o.shop.releases[withVersionedIndex] = o.shop.releases[withEarlyIndex]
-		o.restartAll(withVersionedIndex, false)
-		require.Contains(t, o.awaitChecks(), "the work of a timer")
-	})
+	for _, servers := range []int{1, 3} {
+		withTimedShop(t, servers, func(t *testing.T, o *tableRollout) {
+			o.loseTimer()
+			o.dismiss()
+			require.Empty(t, o.awaitChecks())
+			o.shop.releases[withVersionedIndex] = o.shop.releases[withEarlyIndex]
+			for _, id := range o.IDs() { // The servers that still run the dismissed build report their dismissal.
+				o.stop(id, false)
+				o.start(id, withVersionedIndex)
+				time.Sleep(checkTime)
+				require.Contains(t, o.statusOf(id).Checks.ReplayDiffers, "the work of a timer", "server %d has accepted the lost work", id)
+			}
+			require.Contains(t, o.awaitChecks(), "the work of a timer")
+		})
+	}
 }
 
 func TestATimerBetweenTheCheckAndTheActivationIsNotLost(t *testing.T) {

@@ -3,7 +3,9 @@ package messages
 import (
 	"bytes"
 	"fmt"
+	"maps"
 	"math/rand/v2"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -11,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/internal/slowtest"
@@ -106,6 +109,51 @@ func TestNewNumberIsInNoResultOrRowUntilItIsActive(t *testing.T) {
 	require.Len(t, notes, 2)
 	require.Contains(t, notes[0], "state.Rows[].2 before it was active")
 	require.Contains(t, notes[1], "state.Rows[].3[].1 before it was active")
+}
+
+// addPaths adds the path of each field that is set in m, as a schema writes it.
+func addPaths(paths map[string]bool, path string, m protoreflect.Message) {
+	for f, v := range m.Range {
+		own := fmt.Sprintf("%s.%d", path, f.Number())
+		paths[own] = true
+		switch {
+		case f.Message() == nil, f.IsMap() && f.MapValue().Message() == nil:
+		case f.IsMap():
+			for _, value := range v.Map().Range {
+				addPaths(paths, own+"[]", value.Message())
+			}
+		case f.IsList():
+			for i := range v.List().Len() {
+				addPaths(paths, own+"[]", v.List().Get(i).Message())
+			}
+		default:
+			addPaths(paths, own, v.Message())
+		}
+	}
+}
+
+func TestNotesNameExactlyTheNumbersThatARowHasLost(t *testing.T) {
+	r := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
+	notedPath := regexp.MustCompile(`wrote to (\S+) before it was active`)
+	for range *rounds / 2 {
+		s := newStore[*pb.Card]()
+		isInactive := func(item string) bool { // Only scalars, so that no lost field lies inside another.
+			return strings.HasPrefix(item, "state.Rows[].") && !strings.Contains(item, "message") && r.IntN(2) == 0
+		}
+		require.NoError(t, s.activate(slices.DeleteFunc(slices.Clone(s.Schema()), isInactive)))
+		card := new(pb.Card)
+		for range 1 + r.IntN(8) { // Lists and maps get several elements, which set different fields.
+			proto.Merge(card, random[*pb.Card](r))
+		}
+		lost, kept, noted := map[string]bool{}, map[string]bool{}, map[string]bool{}
+		addPaths(lost, "state.Rows[]", card.ProtoReflect())
+		addPaths(kept, "state.Rows[]", s.put(t, card).get(t, 0).ProtoReflect())
+		maps.DeleteFunc(lost, func(path string, _ bool) bool { return kept[path] })
+		for _, match := range notedPath.FindAllStringSubmatch(strings.Join(s.Inspect().Notes, "\n"), -1) {
+			noted[match[1]] = true
+		}
+		require.Equal(t, lost, noted, "the notes differ from the losses of %s", pb.Describe(card))
+	}
 }
 
 func TestInactiveFieldBehindAPointerHasANote(t *testing.T) {

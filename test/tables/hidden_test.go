@@ -308,6 +308,41 @@ func TestSecondHashSeesAnEmbeddedPointerInAnOptionalValue(t *testing.T) {
 	require.Equal(t, "github.com/oarlock/oarlock/test/tables.embedding", hiddenWith("a").DifferingType(hiddenWith("b")))
 }
 
+// encoded has no pointer of its own, so only T decides whether it needs a second hash.
+type encoded[T any] struct{ data T }
+
+func (e encoded[T]) MarshalBinary() ([]byte, error)     { return json.Marshal(e.data) }
+func (e *encoded[T]) UnmarshalBinary(data []byte) error { return json.Unmarshal(data, &e.data) }
+
+// requireOneHashDiffers stores two values, whose JSON is the format with two numbers.
+func requireOneHashDiffers[T any](t *testing.T, format string) {
+	m := newMachine[one[int, encoded[T]]]()
+	hashesWith := func(number int) (uint64, wire.HiddenHashes) {
+		var row encoded[T]
+		require.NoError(t, row.UnmarshalBinary(fmt.Appendf(nil, format, number)))
+		require.NoError(t, m.write(func(s *one[int, encoded[T]]) { s.Rows.Put(1, row) }))
+		return m.StateHash(), hiddenOf(m)
+	}
+	hash, hidden := hashesWith(1)
+	otherHash, otherHidden := hashesWith(2)
+	require.True(t, hash != otherHash || hidden.DifferingType(otherHidden) != "", "no hash sees the data in a %T", *new(T))
+}
+
+// inEachContainer puts a T at each kind of place that a Go type can have.
+func inEachContainer[T any](t *testing.T, format string) {
+	requireOneHashDiffers[T](t, format)
+	requireOneHashDiffers[[]T](t, "["+format+"]")
+	requireOneHashDiffers[[1]T](t, "["+format+"]")
+	requireOneHashDiffers[map[string]T](t, `{"a":`+format+"}")
+	requireOneHashDiffers[struct{ A T }](t, `{"A":`+format+"}")
+}
+
+func TestOneHashSeesTheDataInEachContainerOfATypeThatEncodesItself(t *testing.T) {
+	inEachContainer[*int](t, "%d")
+	inEachContainer[any](t, "%d")
+	inEachContainer[map[string][]*int](t, `{"a":[%d]}`)
+}
+
 func TestOnlyTypesThatHideDataHaveASecondHash(t *testing.T) {
 	require.Nil(t, hiddenOf(newMachine[fullState]()))
 	require.Nil(t, hiddenOf(newMachine[hiddenState[netip.Prefix]]()))

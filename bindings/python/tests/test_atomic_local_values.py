@@ -182,6 +182,24 @@ def test_a_local_that_is_a_second_name_for_a_field_stays() -> None:
     assert store.tally is store.items and texts == []
 
 
+@pytest.mark.parametrize("owner", ["local", "field"])
+@pytest.mark.parametrize("empty", [dict, collections.OrderedDict, collections.Counter])
+def test_a_container_that_the_method_fills_through_a_second_name_keeps_its_other_data(empty: Any, owner: str) -> None:
+    def constructor(self: Any) -> None:
+        self.seen = empty()
+        self.tally = self.seen
+
+    def mark(self: Any) -> None:
+        self.tally.update(dict.fromkeys(self.items, 1))
+
+    def note(self: Any) -> None:
+        if self.items == [1]:
+            self.seen.update({7: 1})  # No method could derive that again.
+
+    store, _ = after_a_refusal(store_of(constructor, mark, note, local=["tally", "seen"] if owner == "local" else ["tally"], strict=False))
+    assert sorted(store.seen) == [1, 7], "the undo has emptied an attribute that no method names"
+
+
 def test_a_container_of_the_module_stays() -> None:
     shared: dict[int, int] = {}
     kind = store_of(lambda self: setattr(self, "tally", shared), update=nothing)

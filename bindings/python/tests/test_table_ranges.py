@@ -267,7 +267,7 @@ def test_a_range_warns_exactly_if_it_differs_from_python(kind: str, monkeypatch:
         assert outcome(lambda: call(lambda state: work(RandomCalls(state.rows, seed, naive)))) == wanted, "the rows differ from those of a dict"
         # A write may find mixed times that no loop has met, and a loop need not repeat what the write has found.
         zones = {each for each in found | reference.expected if each[1] is Cause.ZONES}
-        assert found - zones == reference.expected - zones
+        assert found - zones == reference.expected - zones, "a warning is missing or needless"
         has_warned.update(found)
         assert reference.expected <= has_warned and (naive or not zones)
         assert all((by, Cause.ZONES) in has_warned for by in declared if reference.has_mixed_zones(by)) or kind == "plain object"
@@ -278,5 +278,7 @@ def test_a_range_warns_exactly_if_it_differs_from_python(kind: str, monkeypatch:
     rounds = 500 if SEED else 40
     for naive in [0] * rounds + [0.15] * rounds:
         compare(target.write, lambda calls: calls.write(may_fail), naive)
+        if isinstance(target, Running) and rng.random() < 0.5:
+            target.activate()  # The new indexes take over the entries, and must still know what those contain.
         compare(target.read, RandomCalls.read, naive)
     assert causes == set(Cause)
