@@ -45,7 +45,7 @@ func WithFile(path string, read func(from io.Reader) error) error {
 		return fmt.Errorf("backup: %w", err)
 	}
 	defer file.Close() //nolint:errcheck // The file was only read.
-	return withPathAndAdvice(path, read(bufio.NewReaderSize(file, stateFrameBytesMax)))
+	return withPathAndAdvice(path, file, read(bufio.NewReaderSize(file, stateFrameBytesMax)))
 }
 
 // WithParts opens a file with OpenParts, and calls read with the result. An error of read is returned unchanged.
@@ -61,13 +61,13 @@ func WithParts(path string, read func(*Parts) error) error {
 	}
 	parts, err := OpenParts(file, stat.Size())
 	if err != nil {
-		return withPathAndAdvice(path, err)
+		return withPathAndAdvice(path, file, err)
 	}
 	return read(parts)
 }
 
 // withPathAndAdvice adds the file's path to an error, and advice on what to do.
-func withPathAndAdvice(path string, err error) error {
+func withPathAndAdvice(path string, file io.ReaderAt, err error) error {
 	hint := ""
 	switch {
 	case err == nil:
@@ -76,8 +76,17 @@ func withPathAndAdvice(path string, err error) error {
 		hint = "; use another copy of it, or another backup"
 	case errors.Is(err, ErrVersion):
 		hint = "; update oarlock on this machine first"
+	case errors.Is(err, ErrFormat) && isGzip(file): // NewReader cannot say this, because programs compare its error with ErrFormat.
+		hint = ": it is compressed with gzip; unpack it first"
 	}
 	return fmt.Errorf("%s: %w%s", path, err, hint)
+}
+
+func isGzip(file io.ReaderAt) bool {
+	const mark = "\x1f\x8b\x08"
+	var head [len(mark)]byte
+	_, err := file.ReadAt(head[:], 0)
+	return err == nil && string(head[:]) == mark
 }
 
 // CreateFile calls write to fill a new file that only its owner can read. The file appears at path only after write has

@@ -41,8 +41,6 @@ type Reader struct {
 	catalog *catalogSearch // nil unless a SetReader reads a backup of only the default group
 }
 
-const gzipMagic = "\x1f\x8b\x08"
-
 // NewReader reads a backup's metadata and returns a Reader for its contents. For a backup set, the error is ErrSet.
 func NewReader(from io.Reader) (*Reader, error) {
 	r := &Reader{from: from}
@@ -55,8 +53,6 @@ func NewReader(from io.Reader) (*Reader, error) {
 	switch version := head[len(magic)]; {
 	case n > 0 && n < len(head) && string(head[:min(n, len(magic))]) == magic[:min(n, len(magic))]:
 		return nil, r.truncatedError()
-	case string(head[:len(gzipMagic)]) == gzipMagic:
-		return nil, fmt.Errorf("%w: it is compressed with gzip; unpack it first", ErrFormat)
 	case n < len(head) || string(head[:len(magic)]) != magic:
 		return nil, ErrFormat
 	case version == setVersion:

@@ -113,7 +113,7 @@ func checkLastTerm(path string, oldParts, parts *Parts, group raft.GroupID) erro
 	}
 	oldTerm, err := lastTerm(oldFile, old)
 	if err != nil && !errors.Is(err, ErrDamaged) { // if the file is damaged, use the last term before the damage
-		return withPathAndAdvice(path, err)
+		return withPathAndAdvice(path, oldFile, err)
 	}
 	term, err := lastTerm(file, info)
 	if err == nil && oldTerm > term {
