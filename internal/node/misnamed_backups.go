@@ -69,17 +69,19 @@ func beginsLikeBackup(from io.Reader) bool {
 var packingMarks = []string{"\x28\xb5\x2f\xfd", "\x50\x2a\x4d\x18", "\xfd7zXZ\x00", "BZh", "\x04\x22\x4d\x18", "PK\x03\x04", "7z\xbc\xaf", "age-encryption"}
 
 // mayHoldBackup reports whether a file with this name and beginning seems to be a compressed or an encrypted backup. Only
-// gzip is unpacked, because other libraries would enlarge every program.
+// gzip is unpacked, because other libraries would enlarge every program. Any other file needs a telling name, because an
+// application may keep its own archives in the directory.
 func mayHoldBackup(name string, head []byte) bool {
 	if len(head) == 0 {
 		return false
 	}
+	isNamedBackup := strings.Contains(name, "backup")
 	switch filepath.Ext(name) {
 	case ".gpg", ".enc", ".br", ".tar": // These have no mark at their beginning.
-		return strings.Contains(name, "backup")
+		return isNamedBackup
 	}
 	if content, err := gzip.NewReader(bytes.NewReader(head)); err == nil {
-		return strings.Contains(name, "backup") || beginsLikeBackup(content)
+		return isNamedBackup || beginsLikeBackup(content)
 	}
-	return slices.ContainsFunc(packingMarks, func(mark string) bool { return bytes.HasPrefix(head, []byte(mark)) })
+	return isNamedBackup && slices.ContainsFunc(packingMarks, func(mark string) bool { return bytes.HasPrefix(head, []byte(mark)) })
 }

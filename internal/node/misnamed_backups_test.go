@@ -59,7 +59,10 @@ func TestPackedBackupsAreNamedButOtherFilesAreNot(t *testing.T) {
 		require.Len(t, reports, 1, name)
 		require.Contains(t, reports[0], name+" was not restored, because it is compressed")
 	}
-	for name, content := range map[string][]byte{"app.log.1.gz": gzipped(t, text), "backup.log": text, "secrets.gpg": text, "backup.gz": nil} {
+	zip := []byte("PK\x03\x04 and so on")
+	require.Len(t, reportsOf("backup.zip", zip), 1)
+	others := map[string][]byte{"app.log.1.gz": gzipped(t, text), "backup.log": text, "secrets.gpg": text, "backup.gz": nil, "assets.zip": zip}
+	for name, content := range others {
 		require.Empty(t, reportsOf(name, content), name)
 	}
 }
