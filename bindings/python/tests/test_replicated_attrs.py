@@ -6,10 +6,14 @@ from __future__ import annotations
 import collections
 import contextlib
 import dataclasses
+import importlib
 import io
+import shutil
+import sys
 import uuid
 import warnings
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any, Optional
 
 import attr
@@ -291,6 +295,22 @@ def test_a_property_with_such_keys_stays_outside_the_schema() -> None:
     assert not [item for item in oarlock.Replica(oarlock.replicated(Plane)).schema() if "seats" in item or "Seat" in item]
 
 
-def test_an_attribute_that_is_not_a_field_causes_a_warning() -> None:
-    with pytest.warns(RuntimeWarning, match=r"Point\.x has no annotation"):
-        holder(list[attr.make_class("Point", ["x"], frozen=True)], [])
+def test_an_attribute_that_is_not_a_field_causes_a_warning_if_it_has_a_default() -> None:
+    with recorded() as texts:
+        holder(list[attr.make_class("Point", {"x": attr.ib(), "y": attr.ib(default=0)}, frozen=True)], [])
+    assert [text.partition(",")[0] for text in texts] == ["Point.y has no annotation"]
+
+
+def test_a_copy_of_attrs_under_another_name_gives_the_same_schema(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def schema_with(library: Any) -> Any:
+        body = {"__annotations__": {"name": str, "size": int, "tags": list[str]}, "size": 3, "tags": library.Factory(list)}
+        return oarlock.Replica(bank_of(library.define(type("Account", (), body)))).schema()
+
+    expected = schema_with(attr)
+    assert "state.Accounts[].Size default=03" in expected
+    shutil.copytree(Path(attr.__file__).parent, tmp_path / "bundled_attr")
+    monkeypatch.syspath_prepend(tmp_path)
+    bundled = importlib.import_module("bundled_attr")
+    assert schema_with(bundled) == expected
+    monkeypatch.delitem(sys.modules, "attr")
+    assert schema_with(bundled) == expected

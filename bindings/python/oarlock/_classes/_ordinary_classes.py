@@ -284,8 +284,9 @@ def _add_attribute(layout: Layout, name: str, hint: Any, constructor: _Construct
 
 
 def unannotated_attributes(types: Iterable[Type]) -> list[str]:
-    """Explains each attribute of attrs that is not a field. The source does not show those of a frozen class, for example."""
-    found = {f"{t.cls.__name__}.{name}" for t in types if t.layout for name in _attrs.attribute_names(t.cls) if name not in t.keys and name not in t.local}
+    """Explains each attribute of attrs that has a default, but is not a field. The source does not show those of a frozen class."""
+    defaults = ((t, name) for t in types if t.layout for name in _attrs.attributes_with_defaults(t.cls))
+    found = {f"{t.cls.__name__}.{name}" for t, name in defaults if name not in t.keys and name not in t.local}
     return [
         f"{where} has no annotation, so it is not a field: a call or a row refuses it, and older objects do not get its default. Annotate it. "
         "If the state of a cluster already has it, give the field a new name, and fill it in a migration"

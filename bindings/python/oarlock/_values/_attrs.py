@@ -16,9 +16,14 @@ _PURE_CLASSES = (
 )  # fmt: skip
 
 
+def _module_of(attribute: Any) -> Any:
+    """Returns the module that defines an Attribute. A package may bring its own copy of attrs, under another name."""
+    return sys.modules[type(attribute).__module__]
+
+
 def attributes_with_defaults(cls: type) -> dict[str, Any]:
     """Returns the Attribute of each field that has a default or a factory."""
-    return {each.name: each for each in getattr(cls, "__attrs_attrs__", ()) if each.default is not sys.modules["attr"].NOTHING}
+    return {each.name: each for each in getattr(cls, "__attrs_attrs__", ()) if each.default is not _module_of(each).NOTHING}
 
 
 def attribute_names(cls: type) -> list[str]:
@@ -47,7 +52,7 @@ def is_hashed_by(cls: type, fields: Iterable[str]) -> bool:
 def factory_of(attribute: Any) -> Any:
     """Returns None unless the default is a factory without arguments."""
     default = attribute.default
-    return default.factory if isinstance(default, sys.modules["attr"].Factory) and not default.takes_self else None
+    return default.factory if isinstance(default, _module_of(attribute).Factory) and not default.takes_self else None
 
 
 def is_pure(function: Any) -> bool:
@@ -59,7 +64,7 @@ def is_pure(function: Any) -> bool:
 def constant_default(attribute: Any) -> Optional[Callable[[], Any]]:
     """Returns a function that gives a field the value that the constructor would, or None if that needs other code."""
     default, factory, converter = attribute.default, factory_of(attribute), attribute.converter
-    if isinstance(default, sys.modules["attr"].Factory) and not is_pure(factory):
+    if isinstance(default, _module_of(attribute).Factory) and not is_pure(factory):
         return None
     make: Callable[[], Any] = factory or (lambda: default)
     if converter is None:

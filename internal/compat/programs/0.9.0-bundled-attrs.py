@@ -1,0 +1,36 @@
+"""This program notices if oarlock looks for attrs under its usual name, although a package may bring its own copy.
+
+The programs run without libraries, so this module stands in for that copy."""
+
+import oarlock
+
+NOTHING = object()
+
+
+class Factory:
+    pass
+
+
+class Attribute:
+    def __init__(self, name: str) -> None:
+        self.name, self.default, self.converter = name, NOTHING, None
+
+
+class Account:
+    __attrs_attrs__ = (Attribute("owner"),)
+
+    def __init__(self, owner: str) -> None:
+        self.owner = owner
+
+
+@oarlock.replicated
+class Bank:
+    def __init__(self) -> None:
+        self.accounts: list[Account] = []
+
+    @oarlock.command
+    def open(self, account: Account) -> None:
+        self.accounts.append(account)
+
+
+assert "state.Accounts[].Owner str" in oarlock.Replica(Bank).schema()
