@@ -48,7 +48,7 @@ func (m *rowTill) Snapshot() (statemachine.Snapshot, error) {
 	if m.state.Sales == 0 {
 		return image, err
 	}
-	return rowImage{image, m.costs}, err
+	return rowImage{image, m.costs, m.costs.pieces}, err
 }
 
 func (m *rowTill) Restore(r io.Reader) error {
@@ -62,14 +62,15 @@ func (m *rowTill) Restore(r io.Reader) error {
 
 type rowImage struct {
 	statemachine.Snapshot
-	costs *rowCosts
+	costs  *rowCosts
+	pieces int // as at the capture, because a test may change the size while this image is written
 }
 
 func (i rowImage) WriteTo(w io.Writer) (int64, error) {
 	i.costs.writes.Add(1)
 	written, err := i.Snapshot.WriteTo(w)
-	for k := 0; k < i.costs.pieces && err == nil; k++ {
-		time.Sleep(i.costs.write / time.Duration(i.costs.pieces))
+	for k := 0; k < i.pieces && err == nil; k++ {
+		time.Sleep(i.costs.write / time.Duration(i.pieces))
 		var n int
 		n, err = w.Write(make([]byte, apply.BufferBytes))
 		written += int64(n)
