@@ -45,8 +45,8 @@ const (
 //	LevelDue    uint64           // only on the leader of a finalized group: a higher level to which the group can rise, or 0
 //	Atomic      string           // "on" if the active schema makes commands atomic, "off" if not; empty without a schema
 //
-// In the result of Server.Upgrade, WaitingCount is the number of schema items that a member's program adds or removes, and
-// that wait for the activation. Waiting has the first 20 of them. The positions of a Go command's fields count only if nothing
+// In the result of Server.Upgrade, PendingCount is the number of schema items that a member's program adds or removes, and
+// that wait for the activation. PendingItems has the first 20 of them. The positions of a Go command's fields count only if nothing
 // else waits.
 //
 // In the default group, Catalog is true if the cluster has a catalog of shards, and CatalogStarting while it creates one.
@@ -56,7 +56,7 @@ type UpgradeStatus = wire.UpgradeStatus
 // Reason, a string.
 type UpgradeBlocker = wire.UpgradeBlocker
 
-// UpgradeChange is an element of UpgradeStatus.Waiting. Its fields are Item, a string, and Removes, a bool.
+// UpgradeChange is an element of UpgradeStatus.PendingItems. Its fields are Item, a string, and Removes, a bool.
 type UpgradeChange = wire.UpgradeChange
 
 // Upgrade performs an action, and returns the group's status after the action and the activations that follow from it.

@@ -139,8 +139,8 @@ type upgradeView struct {
 // activationView is the answer of a group's leader to `oarlock upgrade`, as JSON.
 type activationView struct {
 	*upgradeView
-	Waiting      []changeView `json:"waiting"`
-	WaitingCount int          `json:"waiting_count"`
+	PendingItems []changeView `json:"pending_items"`
+	PendingCount int          `json:"pending_count"`
 }
 
 type changeView struct {
@@ -149,13 +149,13 @@ type changeView struct {
 }
 
 func newActivationView(group raft.GroupID, s client.UpgradeStatus) activationView {
-	v := activationView{upgradeView: newUpgradeView(group, s), Waiting: []changeView{}, WaitingCount: s.WaitingCount}
-	for _, c := range s.Waiting {
+	v := activationView{upgradeView: newUpgradeView(group, s), PendingItems: []changeView{}, PendingCount: s.PendingCount}
+	for _, c := range s.PendingItems {
 		view := changeView{Item: c.Item, Change: "add"}
 		if c.Removes {
 			view.Change = "remove"
 		}
-		v.Waiting = append(v.Waiting, view)
+		v.PendingItems = append(v.PendingItems, view)
 	}
 	return v
 }
@@ -169,14 +169,14 @@ func (v activationView) describeSchema() (text string) {
 	default:
 		text = "\n  commands are not atomic"
 	}
-	for _, c := range v.Waiting {
+	for _, c := range v.PendingItems {
 		item := c.Item
 		if slices.Contains(wire.AtomicItems, item) {
 			item = "atomic commands"
 		}
 		text += fmt.Sprintf("\n  the activation will %s: %s", c.Change, item)
 	}
-	if more := v.WaitingCount - len(v.Waiting); more > 0 {
+	if more := v.PendingCount - len(v.PendingItems); more > 0 {
 		text += fmt.Sprintf("\n  and %d more", more)
 	}
 	return text

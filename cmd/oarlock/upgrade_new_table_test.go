@@ -184,14 +184,14 @@ func TestUpgradeStatusShowsAtomicCommandsAndWhatWaits(t *testing.T) {
 	require.Contains(t, status(), "state.New18 int\n  and 5 more\n")
 	var views []struct {
 		Atomic       *bool
-		Waiting      []map[string]string
-		WaitingCount int `json:"waiting_count"`
+		PendingItems []map[string]string `json:"pending_items"`
+		PendingCount int                 `json:"pending_count"`
 	}
 	require.NoError(t, json.Unmarshal([]byte(status("--json")), &views))
 	require.Equal(t, new(false), views[0].Atomic)
-	require.Equal(t, 25, views[0].WaitingCount)
-	require.Len(t, views[0].Waiting, 20)
-	require.Equal(t, map[string]string{"item": "state.New00 int", "change": "add"}, views[0].Waiting[1])
+	require.Equal(t, 25, views[0].PendingCount)
+	require.Len(t, views[0].PendingItems, 20)
+	require.Equal(t, map[string]string{"item": "state.New00 int", "change": "add"}, views[0].PendingItems[1])
 
 	require.Equal(t, "group 1: version 1 is active\n", oarlock(t, "upgrade", "release", c.path).succeeds(t))
 	require.Equal(t, "group 1: version 1 is active\n  commands are atomic\n", status())

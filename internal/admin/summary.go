@@ -40,8 +40,8 @@ func SummarizeUpgrades(action wire.UpgradeAction, results []Result[wire.UpgradeS
 		if sum.Atomic != wire.AtomicOff {
 			sum.Atomic = cmp.Or(r.Value.Atomic, sum.Atomic)
 		}
-		if sum.WaitingCount == 0 { // Like the versions, the items are those of one group.
-			sum.Waiting, sum.WaitingCount = r.Value.Waiting, r.Value.WaitingCount
+		if sum.PendingCount == 0 { // Like the versions, the items are those of one group.
+			sum.PendingItems, sum.PendingCount = r.Value.PendingItems, r.Value.PendingCount
 		}
 		for _, b := range r.Value.Blockers {
 			if !listed[b] {

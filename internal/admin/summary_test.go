@@ -93,7 +93,7 @@ func TestCheckThatFailsInEveryGroupDoesNotAgree(t *testing.T) {
 
 func TestCommandsAreAtomicOnlyIfTheyAreInEveryGroupWithASchema(t *testing.T) {
 	on, plain := wire.UpgradeStatus{Atomic: wire.AtomicOn}, wire.UpgradeStatus{}
-	waiting := wire.UpgradeStatus{Atomic: wire.AtomicOff, Waiting: []wire.UpgradeChange{{Item: "a"}}, WaitingCount: 1}
+	waiting := wire.UpgradeStatus{Atomic: wire.AtomicOff, PendingItems: []wire.UpgradeChange{{Item: "a"}}, PendingCount: 1}
 	sum, err := SummarizeUpgrades(wire.UpgradeShow, resultsOf(plain, on, plain))
 	require.NoError(t, err)
 	require.Equal(t, on, sum)

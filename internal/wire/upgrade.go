@@ -38,8 +38,8 @@ type UpgradeStatus struct {
 	LevelDue uint64 `json:",omitempty" msgpack:"level_due,omitempty"`
 
 	Atomic       string          `json:",omitempty" msgpack:"atomic,omitempty"` // AtomicOn, AtomicOff or empty
-	Waiting      []UpgradeChange `json:",omitempty" msgpack:"waiting,omitempty"`
-	WaitingCount int             `json:",omitempty" msgpack:"waiting_count,omitempty"`
+	PendingItems []UpgradeChange `json:",omitempty" msgpack:"pending_items,omitempty"`
+	PendingCount int             `json:",omitempty" msgpack:"pending_count,omitempty"`
 }
 
 // The values of UpgradeStatus.Atomic. It is empty if the group has no schema, or the server runs 0.9.0 or earlier.
@@ -48,8 +48,8 @@ const (
 	AtomicOff = "off"
 )
 
-// UpgradeWaitingMax limits UpgradeStatus.Waiting.
-const UpgradeWaitingMax = 20
+// UpgradePendingMax limits UpgradeStatus.PendingItems.
+const UpgradePendingMax = 20
 
 // UpgradeChange is a schema item that an activation has yet to add or remove.
 type UpgradeChange struct {
