@@ -64,17 +64,21 @@ func (s scene) judge(r result) error {
 	return nil
 }
 
-// closeBehindReports stops a server whose syncs take 500 ms, while clients keep reporting backups.
+// closeBehindReports stops a server whose syncs take 500 ms or more, while clients keep reporting backups. Whether Close
+// times out depends on how its syncs interleave with those of the reports, so the disk gets slower until it does.
 func (w *world) closeBehindReports() {
 	const reporters = 4
-	var reporting sync.WaitGroup
-	for range reporters {
-		reporting.Go(func() { w.reportBackups(w.cluster.servers[0]) })
+	for length := 500 * time.Millisecond; length < time.Second && len(w.result.Exceptions) == 0; length += 25 * time.Millisecond {
+		var reporting sync.WaitGroup
+		for range reporters {
+			reporting.Go(func() { w.reportBackups(w.cluster.servers[0]) })
+		}
+		time.Sleep(time.Second)
+		w.stopWithSyncsOf(length)
+		reporting.Wait()
+		w.start(w.cluster.servers...)
+		w.requireServed(w.service.writer, "the service")
 	}
-	time.Sleep(time.Second)
-	w.stopWithSyncsOf(500 * time.Millisecond)
-	reporting.Wait()
-	w.start(w.cluster.servers...)
 }
 
 // reportBackups reports one backup with ever later times, until s has stopped.
