@@ -123,7 +123,8 @@ func (h *hiddenHasher) value(v, twin reflect.Value, exportedOnly bool) uint64 {
 // follow hashes what a pointer, a map or a slice refers to.
 func (h *hiddenHasher) follow(v, twin reflect.Value, exportedOnly bool) uint64 {
 	kind := v.Kind()
-	if v.IsNil() || twin.IsNil() || kind != reflect.Pointer && v.Len() == 0 {
+	isEmptyContainer := kind != reflect.Pointer && v.Len() == 0
+	if v.IsNil() || twin.IsNil() || isEmptyContainer {
 		return 0
 	}
 	hasOwnAddress := kind == reflect.Map || v.Type().Elem().Size() > 0 // All values without a size have one address.

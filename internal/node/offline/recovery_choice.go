@@ -166,7 +166,7 @@ func (r *Recovery) loadCopies(group raft.GroupID) (copies []*Stopped, problems [
 		case errors.Is(err, server.ErrNoGroup): // Skip a replica that was erased.
 		case err != nil:
 			problems = append(problems, fmt.Sprintf("server %d: %v", store.Server, err))
-		case s.Last > 0 || listed && s.refusal != nil || s.isForgotten():
+		case s.Last > 0, s.isForgotten(), listed && s.refusal != nil:
 			copies = append(copies, s)
 		}
 	}
