@@ -16,6 +16,7 @@ from conftest import HERE
 from one_replica import OneReplica, upgraded
 
 import oarlock
+import oarlock.testing
 
 PROGRAM = """
 import functools, itertools, logging, threading, pydantic, oarlock
@@ -236,6 +237,40 @@ def test_a_marked_method_runs_once_for_each_rebuilt_object_and_inner_ones_first(
         assert tree.grow(Twig([Leaf(size=2)])) == [[2], [4]]
         client.restart()
         assert tree.grow(Twig([])) == [[2], [4], [0]]
+
+
+SHELF = """
+import oarlock
+from dataclasses import dataclass, field
+
+@oarlock.replicated(strict=True, local=["weight"])
+@dataclass
+class Shelf:
+    books: list[int] = field(default_factory=list)
+
+    def __post_init__(self):
+        self.weight = 0
+        self.weigh()
+
+    @oarlock.after_restore
+    def weigh(self):
+        self.weight {operator} sum(self.books)
+
+    @oarlock.command
+    def add(self, book: int) -> int:
+        self.books.append(book)
+        self.weight += book
+        return self.weight
+"""
+
+
+def test_a_simulation_finds_a_marked_method_that_adds_to_what_the_constructor_has_built(load):
+    def simulate(operator):
+        oarlock.testing.simulate_calls(load(SHELF.format(operator=operator)).Shelf, lambda shelf, rng: shelf.add(1), clusters=1, commands=10)
+
+    simulate("=")
+    with pytest.raises(oarlock.testing.CheckFailed, match="a restored snapshot equals replay"):
+        simulate("+=")
 
 
 def test_a_marked_method_that_fails_ends_the_restore(monkeypatch):
