@@ -13,6 +13,7 @@ import (
 	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/restore"
 	"github.com/oarlock/oarlock/internal/system/clock"
+	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -24,6 +25,8 @@ const unusedBackupInterval = 500 * time.Millisecond
 
 // backupOutcomes is what a server knows about the backups that it was given.
 type backupOutcomes struct {
+	mayCreateCluster bool // see Spec.mayCreateCluster
+
 	// reportBackups sets these fields before a client is served.
 	restored string // describes the restore that has created the store; "" if there was none
 	source   string // identifies its backup; see sourceOf
@@ -64,9 +67,7 @@ func (s *Server) reportBackups() {
 		s.logger.Info(restore.ReportLogMessage, "report", s.backups.restored)
 	}
 	var unused []string
-	// A store that may bootstrap, and has not finished that, is about to create an empty cluster.
-	status, _ := s.GroupStatus(raft.DefaultGroup)
-	if joined, err := s.spec.Self.Dir.Joined(); err == nil && !joined && !status.Born {
+	if s.backups.mayCreateCluster {
 		unused = s.spec.describeMisnamedBackups()
 	}
 	if skipped := s.findSkippedBackup(); skipped != nil && s.mayBeCopy(skipped) {
@@ -75,9 +76,19 @@ func (s *Server) reportBackups() {
 		unused = append(unused, skipped.report)
 	}
 	s.setUnusedBackups(unused)
-	if status.Born && s.spec.judgesInitialBackup() {
+	if status, _ := s.GroupStatus(raft.DefaultGroup); status.Born && s.spec.judgesInitialBackup() {
 		s.addUnusedBackup(s.describeNeverRestored(status.Term))
 	}
+}
+
+// mayCreateCluster reports whether a store may bootstrap, and has not finished that. It is then about to create an empty
+// cluster. Call it before the server opens, because a single member can finish its bootstrap at any time after that.
+func (s *Spec) mayCreateCluster(log persistentlog.PersistentLog) bool {
+	if joined, err := s.Self.Dir.Joined(); err != nil || joined { // serverOptions reports the error.
+		return false
+	}
+	stored, err := log.Load(raft.DefaultGroup) // The replica reports the error.
+	return err == nil && !stored.Birth.Complete
 }
 
 // loadRestore reads the record of the restore that has created the store.

@@ -27,3 +27,10 @@ func (n *Node) RefuseHopelessRepair(ctx context.Context) error {
 
 // HasCaughtUp reports whether a leader has confirmed that the node's state was current.
 func (n *Node) HasCaughtUp() bool { return n.current.Load().hasCaughtUp() }
+
+// ReportBackupsAgain repeats the last step of a start, as if it had been delayed, and returns the reports.
+func (n *Node) ReportBackupsAgain() []string {
+	s := n.current.Load().opened
+	s.reportBackups()
+	return s.unusedBackups()
+}
