@@ -22,7 +22,7 @@ func (r *replica) performActions(a *raft.Actions) {
 			return
 		}
 	}
-	r.snapshots.checkOffered(&a.Save)
+	r.snapshots.checkOffered(a)
 	if a.ChangeEnded != nil {
 		r.changes.finish(a.ChangeEnded)
 	}

@@ -180,9 +180,23 @@ func TestNoCompactionRunsBeforeTheInitialRestore(t *testing.T) {
 		}
 		return count
 	}
-	r.snapshots.finishSnapshot(time.Hour, raft.SnapshotMeta{Group: 1, Index: 24})
+	r.snapshots.finishSnapshot(time.Hour, raft.SnapshotMeta{Group: 1, Index: 24}, true)
 	require.Zero(t, compacts())
 	r.restored = true
-	r.snapshots.finishSnapshot(time.Hour, raft.SnapshotMeta{Group: 1, Index: 26})
+	r.snapshots.finishSnapshot(time.Hour, raft.SnapshotMeta{Group: 1, Index: 26}, true)
 	require.Equal(t, 1, compacts())
+}
+
+func TestOwnSnapshotEndsAlthoughAFetchedOneTakesItsPlaceInASave(t *testing.T) {
+	s := &newTestReplica(t).snapshots
+	own, fetched := raft.SnapshotMeta{Group: 1, Index: 10}, raft.SnapshotMeta{Group: 1, Index: 24}
+	s.running, s.offered = true, &own
+	s.checkOffered(&raft.Actions{Save: raft.Save{Snapshot: &fetched}, Restore: fetched})
+	s.finishSnapshot(time.Hour, fetched, true)
+	require.True(t, s.running)
+	require.Equal(t, &own, s.written, "it must be offered again")
+
+	s.written, s.offered = nil, s.written
+	s.checkOffered(&raft.Actions{})
+	require.False(t, s.running)
 }

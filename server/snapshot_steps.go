@@ -37,7 +37,7 @@ type snapshotter struct {
 	stagger              snapshotStagger
 	failures             int                // the number of failed snapshots since the last successful one
 	written              *raft.SnapshotMeta // a written snapshot that waits for the log to save its entries
-	offeredIndex         raft.Index         // the snapshot that was passed to the Node in this turn
+	offered              *raft.SnapshotMeta // the snapshot that was passed to the Node in this turn
 	currentCalls         []Completion       // TakeSnapshot calls that the running snapshot satisfies
 	nextCalls            []Completion       // TakeSnapshot calls that need the next snapshot
 	lastForFollowerAt    time.Duration      // when a follower last caused a snapshot
@@ -353,26 +353,28 @@ func (s *snapshotter) offerWritten(now time.Duration) {
 	if s.written == nil || s.written.Index >= r.tail.SavedEnd || s.written.Index > min(r.applied, r.commit) {
 		return
 	}
-	meta := *s.written
-	s.written, s.offeredIndex = nil, meta.Index
-	r.node.Snapshotted(now, meta)
+	s.written, s.offered = nil, s.written
+	r.node.Snapshotted(now, *s.offered)
 }
 
 // checkOffered checks that the Node is saving the pointer to the offered snapshot. If it is not, a newer
 // snapshot was installed meanwhile, which also satisfies the waiting calls.
-func (s *snapshotter) checkOffered(save *raft.Save) {
-	if s.offeredIndex == 0 {
+func (s *snapshotter) checkOffered(a *raft.Actions) {
+	switch {
+	case s.offered == nil:
 		return
-	}
-	if save.Snapshot == nil || save.Snapshot.Index < s.offeredIndex {
-		s.running = false
+	case !a.Restore.IsZero():
+		// This save has the pointer to a fetched snapshot instead, which ends no running snapshot. The next offer does.
+		s.written = s.offered
+	case a.Save.Snapshot == nil || a.Save.Snapshot.Index < s.offered.Index:
+		s.running, s.paced, s.routine = false, false, false
 		s.answerOnDemand(s.r.now)
 	}
-	s.offeredIndex = 0
+	s.offered = nil
 }
 
 // finishSnapshot runs when a snapshot pointer is durable. It completes the waiting calls and starts a compaction.
-func (s *snapshotter) finishSnapshot(now time.Duration, meta raft.SnapshotMeta) {
+func (s *snapshotter) finishSnapshot(now time.Duration, meta raft.SnapshotMeta, fetched bool) {
 	r := s.r
 	if meta.Index > s.newestIndex {
 		r.retention.noteFallback(s.newestIndex)
@@ -381,8 +383,12 @@ func (s *snapshotter) finishSnapshot(now time.Duration, meta raft.SnapshotMeta) 
 	s.setSize(meta.Size)
 	s.setProblem(nil)
 	r.emitEvent(Event{Kind: EventSnapshot, Index: meta.Index})
-	pace := jobPace{paced: s.paced, routine: s.routine}
-	s.running, s.failures, s.paced, s.routine = false, 0, false, false
+	var pace jobPace
+	if !fetched { // The replica may still be writing a snapshot of its own, which must end before another begins.
+		pace = jobPace{paced: s.paced, routine: s.routine}
+		s.running, s.paced, s.routine = false, false, false
+	}
+	s.failures = 0
 	s.required = s.required && s.wanted
 	if r.witness.on {
 		r.witness.finishInstall(now, meta.Index)

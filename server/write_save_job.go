@@ -199,7 +199,7 @@ func (q *saveQueue) finishJob(now time.Duration, j *saveJob) {
 		p := q.pending[k]
 		r.tail.SavedEnd = max(r.tail.SavedEnd, min(p.next, r.tail.Next))
 		if p.snapshot != nil && !r.snapshots.finishOnDemand(now, *p.snapshot, p.restore) {
-			r.snapshots.finishSnapshot(now, *p.snapshot)
+			r.snapshots.finishSnapshot(now, *p.snapshot, p.restore)
 		}
 		if p.restore {
 			r.startRestoreJob(*p.snapshot)
