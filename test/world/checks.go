@@ -186,7 +186,7 @@ func (w *world) checkSignals(running []*server) {
 		failed = errors.Join(failed, w.service.writer.writeOnce(group, w.callMax()))
 	}
 	output, err := w.try("status", w.cluster.file)
-	if failed != nil && err == nil {
+	if failed != nil && err == nil && !w.excusesSuccessfulStatus(output, running) {
 		w.fail(ruleTruth, "the status succeeds although a group is stopped", fmt.Errorf("%w\n%s", failed, output))
 	}
 	if failed == nil {

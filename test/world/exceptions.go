@@ -11,11 +11,12 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/test/world/internal/virtual"
 )
 
-// This file has the three known limits of the product that would break a rule (docs/dev/world.md#exceptions). Each is
+// This file has the known limits of the product that would break a rule (docs/dev/world.md#exceptions). Each is
 // excused only by evidence of its cause in the run, never by the seed or the environment. scenes.go provokes each of them.
 
 // exception names a known limit of the product.
@@ -25,6 +26,7 @@ const (
 	reportsDelayClose    exception = "reports of backups delay a shutdown"
 	voteOutlastsTransfer exception = "a successor's vote outlasts a transfer"
 	bootstrapIsCut       exception = "a pod crashes before it finalizes"
+	onlyLearnerHasState  exception = "only a learner has the state"
 )
 
 func (w *world) excuse(e exception) {
@@ -135,4 +137,44 @@ func (w *world) finalizeCutBootstrap() {
 		w.excuse(bootstrapIsCut)
 		w.must("upgrade", "finalize", c.file, "--level", "2", "--confirm", c.id.String())
 	}
+}
+
+// excusesSuccessfulStatus reports whether `oarlock status` may succeed with this output, although a group takes no writes.
+// Its exit status counts the state of a learner, so only its verdict shows that the voters have lost theirs.
+func (w *world) excusesSuccessfulStatus(output string, running []*server) bool {
+	var statuses []client.Status
+	for _, s := range running {
+		status, _, err := w.ask(s)
+		if err != nil {
+			return false
+		}
+		statuses = append(statuses, status)
+	}
+	if !strings.Contains(output, "is stopped") || !hasStateOnlyOnLearners(statuses) {
+		return false
+	}
+	w.excuse(onlyLearnerHasState)
+	return true
+}
+
+// hasStateOnlyOnLearners reports whether there is a group whose state a learner has, but none of the voters.
+func hasStateOnlyOnLearners(statuses []client.Status) bool {
+	onVoter, onLearner := map[raft.GroupID]bool{}, map[raft.GroupID]bool{}
+	for _, s := range statuses {
+		for _, g := range s.Groups {
+			switch {
+			case g.NoSnapshot != "" || g.Witness:
+			case g.Membership.Membership.IsVoter(s.Server, s.Store):
+				onVoter[g.Group] = true
+			default:
+				onLearner[g.Group] = true
+			}
+		}
+	}
+	for group := range onLearner {
+		if !onVoter[group] {
+			return true
+		}
+	}
+	return false
 }

@@ -8,6 +8,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/test/world/internal/virtual"
 )
 
@@ -134,4 +136,22 @@ func TestSceneMustHaveExactlyItsResult(t *testing.T) {
 	require.Error(t, failing.judge(result{}))
 	require.Error(t, failing.judge(result{Failure: &failure{Move: "a", What: "another"}}))
 	require.Error(t, failing.judge(result{Failure: &failure{Move: "start", What: "no cause"}}))
+}
+
+func TestASuccessfulStatusIsExcusedOnlyIfALearnerAloneHasTheState(t *testing.T) {
+	members := raft.MembershipAt{Membership: raft.Membership{Voters: []raft.Member{{ID: 1}, {ID: 2}}, Learners: []raft.Member{{ID: 3}}}}
+	isExcused := func(replicas ...client.GroupStatus) bool {
+		var statuses []client.Status
+		for k, g := range replicas {
+			g.Group, g.Membership = 1, members
+			statuses = append(statuses, client.Status{Server: raft.ServerID(k + 1), Groups: []client.GroupStatus{g}})
+		}
+		return hasStateOnlyOnLearners(statuses)
+	}
+	var intact, waiting, witness client.GroupStatus
+	waiting.NoSnapshot, witness.Witness = "its storage is missing", true
+	require.True(t, isExcused(waiting, waiting, intact))
+	require.True(t, isExcused(waiting, witness, intact))
+	require.False(t, isExcused(waiting, intact, intact))
+	require.False(t, isExcused(waiting, waiting, waiting))
 }

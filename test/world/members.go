@@ -377,24 +377,27 @@ func (w *world) damage(path string) {
 func (w *world) unmountStates() {
 	w.checkHealthAfter(func() {
 		full := fullServers(w.cluster.servers)
-		some := pick(w, full, []*server{pick(w, full...)})
-		w.stop(some...)
-		for _, s := range some {
-			w.own(os.Rename(filepath.Join(s.dir(), "kv-state"), filepath.Join(s.machine.Dir, "unmounted")))
-		}
-		w.start(some...)
-		w.allow(30 * time.Second)
-		w.checkSignals(w.cluster.servers)
-		stopped := w.service.writer.writeOnce(0, w.callMax()) != nil
-		for _, s := range some {
-			if stopped {
-				w.stop(s)
-				w.own(errors.Join(os.RemoveAll(filepath.Join(s.dir(), "kv-state")), os.Rename(filepath.Join(s.machine.Dir, "unmounted"), filepath.Join(s.dir(), "kv-state"))))
-				w.start(s)
-			}
-			w.own(os.RemoveAll(filepath.Join(s.machine.Dir, "unmounted")))
-		}
+		w.unmountStatesOf(pick(w, full, []*server{pick(w, full...)}))
 	})
+}
+
+func (w *world) unmountStatesOf(some []*server) {
+	w.stop(some...)
+	for _, s := range some {
+		w.own(os.Rename(filepath.Join(s.dir(), "kv-state"), filepath.Join(s.machine.Dir, "unmounted")))
+	}
+	w.start(some...)
+	w.allow(30 * time.Second)
+	w.checkSignals(w.cluster.servers)
+	stopped := w.service.writer.writeOnce(0, w.callMax()) != nil
+	for _, s := range some {
+		if stopped {
+			w.stop(s)
+			w.own(errors.Join(os.RemoveAll(filepath.Join(s.dir(), "kv-state")), os.Rename(filepath.Join(s.machine.Dir, "unmounted"), filepath.Join(s.dir(), "kv-state"))))
+			w.start(s)
+		}
+		w.own(os.RemoveAll(filepath.Join(s.machine.Dir, "unmounted")))
+	}
 }
 
 // restartInTurn performs a rolling restart, as the manual describes.

@@ -33,6 +33,7 @@ var (
 	calmTrio  = shape{servers: 3, groups: 1, way: asPod, faultless: true} // Pods have no witness, whose election would add a term.
 	onePod    = shape{servers: 1, groups: 1, way: asPod, model: true, edit: editInitialValue, faults: faults}
 	oneListed = shape{servers: 1, groups: 1, way: fromList, faults: faults}
+	diskTrio  = shape{servers: 3, groups: 1, way: fromFile, onDisk: true, shortLog: true, faults: faults}
 )
 
 var scenes = []scene{
@@ -42,6 +43,8 @@ var scenes = []scene{
 	{name: "transfer-over-slow-link", shape: calmTrio, run: (*world).transferOverSlowLink, failure: "an election has no cause: group 1: term 1, then 3,"},
 	{name: "pod-crashes-early", shape: onePod, run: (*world).crashPodsEarly, needs: bootstrapIsCut},
 	{name: "pod-crashes-late", shape: onePod, run: (*world).crashUnfinalizedPodLate, failure: "the service cannot write"},
+	{name: "voters-lose-state", shape: diskTrio, run: (*world).unmountVotersStates, needs: onlyLearnerHasState},
+	{name: "writer-fails-beside-learner", shape: diskTrio, run: (*world).closeWriterBesideLearner, failure: "the status succeeds"},
 	{name: "placed-file-stays", shape: oneListed, run: (*world).placeUnusableFile, failure: "a placed backup is not restored"},
 }
 
@@ -177,6 +180,24 @@ func (w *world) beginWithOnePod(script func(*server)) {
 		script(s)
 	}
 	w.createCluster(1)
+}
+
+// unmountVotersStates takes the databases of all voters away, after their logs were compacted. A learner keeps its own.
+func (w *world) unmountVotersStates() {
+	w.must(w.member("demote", w.cluster.servers[0])...)
+	voters := fullServers(w.voters())
+	for _, s := range voters {
+		w.awaitCompaction(s)
+	}
+	w.unmountStatesOf(voters)
+}
+
+// closeWriterBesideLearner makes the writes fail although the voters have the state.
+func (w *world) closeWriterBesideLearner() {
+	w.must(w.member("demote", w.cluster.servers[0])...)
+	w.service.suspend()
+	w.service.writer.close()
+	w.checkSignals(w.cluster.servers)
 }
 
 // placeUnusableFile gives crashAtEachSync a server that never restores its placed file.

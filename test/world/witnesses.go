@@ -95,11 +95,11 @@ func (w *world) interrupt(servers []*server) (wake func()) {
 	}
 }
 
-// awaitCompaction writes until the witness has deleted all entries that it has now.
-func (w *world) awaitCompaction(witness *server) {
+// awaitCompaction writes until a server has deleted all entries that it has now.
+func (w *world) awaitCompaction(s *server) {
 	var last raft.Index
 	w.require(w.eventually(func() error {
-		_, g, err := w.ask(witness)
+		_, g, err := w.ask(s)
 		if last == 0 {
 			last = g.Commit
 		}
@@ -110,7 +110,7 @@ func (w *world) awaitCompaction(witness *server) {
 			_, _ = w.store(0, 0, 4<<10, w.callMax()) // The next round makes up for a failed write.
 		}
 		return fmt.Errorf("its log begins at %d, not after %d", g.First, last)
-	}), ruleProgress, "a witness does not compact its log")
+	}), ruleProgress, "a server does not compact its log")
 }
 
 // promoteWitness starts the application on the witness's directory, and lets that server lead.
