@@ -150,9 +150,14 @@ func (s *snapshotter) finishWrite(j *writeJob) {
 	if j.routine {
 		s.stagger.writeTime = j.elapsed
 	}
+	// A fetched snapshot was installed during the write, and has answered the calls that waited for it.
+	isOvertaken := j.image.Meta.Index < s.newestIndex && len(s.currentCalls) == 0
 	switch {
 	case j.err != nil:
 		s.r.fail(j.err)
+	case j.retryableErr != nil && isOvertaken: // The failure leaves no call without a snapshot, and the log can be compacted.
+		s.running, s.paced, s.routine = false, false, false
+		s.r.emitEvent(Event{Kind: EventProblem, Err: j.retryableErr})
 	case j.retryableErr != nil:
 		s.fail(j.retryableErr)
 	default:

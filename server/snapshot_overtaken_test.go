@@ -1,6 +1,7 @@
 package server_test
 
 import (
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"testing"
@@ -16,15 +17,20 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
+// writePermit lets the write of one snapshot continue. That write fails if the snapshot is older than failBefore.
+type writePermit struct{ failBefore raft.Index }
+
 // steppedSnapshots is a snapshot store that needs a permit for each snapshot that its own server takes.
 type steppedSnapshots struct {
 	persistentlog.Snapshots
-	permits <-chan struct{}
+	permits <-chan writePermit
 }
 
 func (s steppedSnapshots) Create(meta raft.SnapshotMeta) (persistentlog.SnapshotWriter, error) {
 	if isFetched := meta.Size > 0; !isFetched {
-		<-s.permits
+		if permit := <-s.permits; meta.Index < permit.failBefore {
+			return nil, errors.New("the disk has failed")
+		}
 	}
 	return s.Snapshots.Create(meta)
 }
@@ -32,7 +38,7 @@ func (s steppedSnapshots) Create(meta raft.SnapshotMeta) (persistentlog.Snapshot
 // slowWriter is a follower that writes its own snapshots only when the test allows it, so fetched ones can overtake them.
 type slowWriter struct {
 	*member
-	permits chan struct{}
+	permits chan writePermit
 	calls   []snapshotCall
 }
 
@@ -44,7 +50,7 @@ type snapshotCall struct {
 
 func startSlowWriter(t *testing.T) *slowWriter {
 	const id = 3
-	permits := make(chan struct{})
+	permits := make(chan writePermit)
 	c := newCluster(t, 3, func(c *cluster) {
 		c.options = func(o *server.Options) {
 			o.TailBytesMax, o.Group.SnapshotKeepBytes = 1000, 1
@@ -70,13 +76,18 @@ func (w *slowWriter) requestSnapshot() {
 	w.server.SubmitSnapshot(group, call.answer)
 }
 
-// finishWrite lets the snapshot be written that waits for a permit, if there is one.
-func (w *slowWriter) finishWrite() {
+// permit continues the write that waits for a permit, if there is one.
+func (w *slowWriter) permit(permit writePermit) {
 	select {
-	case w.permits <- struct{}{}:
+	case w.permits <- permit:
 	default:
 	}
 }
+
+func (w *slowWriter) finishWrite() { w.permit(writePermit{}) }
+
+// failOvertakenWrite is like finishWrite, but the write fails if the server has a newer snapshot. No call needs that write.
+func (w *slowWriter) failOvertakenWrite() { w.permit(writePermit{failBefore: w.status().Snapshot}) }
 
 // fetchSnapshot cuts the server off until the leader has compacted its log, and waits until it has caught up.
 func (w *slowWriter) fetchSnapshot() {
@@ -95,26 +106,33 @@ func (w *slowWriter) fetchSnapshot() {
 
 func TestSnapshotCallsAreAnsweredAlthoughFetchedSnapshotsOvertakeOwnOnes(t *testing.T) {
 	seed := testcluster.Seed(t)
+	var troubles []string
 	for round := range uint64(10) {
 		inBubble(t, func(t *testing.T) {
 			random, w := rand.New(rand.NewPCG(seed, round)), startSlowWriter(t)
 			func() {
 				defer close(w.permits)
-				steps := []func(){w.execute, w.requestSnapshot, w.finishWrite, w.fetchSnapshot}
+				// Writes must pile up behind a fetched snapshot, so the steps that cause them are more frequent.
+				steps := []func(){
+					w.execute, w.execute, w.requestSnapshot, w.requestSnapshot, w.requestSnapshot, w.fetchSnapshot, w.fetchSnapshot,
+					w.finishWrite, w.failOvertakenWrite,
+				}
 				for range 30 {
 					steps[random.IntN(len(steps))]()
 					synctest.Wait()
+					troubles = append(troubles, w.server.Status().Troubles...)
 				}
 			}()
 			synctest.Wait()
 			for k, call := range w.calls {
 				require.Len(t, call.answer, 1, "round %d: call %d has no answer", round, k)
 				answer := <-call.answer
-				require.NoError(t, answer.err)
+				require.NoError(t, answer.err, "round %d: call %d has got an older snapshot's error", round, k)
 				var taken wire.ClientSnapshot
 				require.NoError(t, wire.DecodeClientValue(answer.result, &taken))
 				require.GreaterOrEqual(t, raft.Index(taken.Index), call.applied, "round %d: call %d has got an older snapshot", round, k)
 			}
 		})
 	}
+	require.Empty(t, troubles, "no needed snapshot has failed")
 }
