@@ -76,9 +76,18 @@ func (s *Server) reportBackups() {
 		unused = append(unused, skipped.report)
 	}
 	s.setUnusedBackups(unused)
-	if status, _ := s.GroupStatus(raft.DefaultGroup); status.Born && s.spec.judgesInitialBackup() {
-		s.addUnusedBackup(s.describeNeverRestored(status.Term))
+	if term := s.clusterTerm(); term != 0 && s.spec.judgesInitialBackup() {
+		s.addUnusedBackup(s.describeNeverRestored(term))
 	}
+}
+
+// clusterTerm returns a term that shows whether the cluster was restored, or 0 if the server knows none yet. A joining
+// server gets the bootstrap record before its first term.
+func (s *Server) clusterTerm() raft.Term {
+	if status, _ := s.GroupStatus(raft.DefaultGroup); status.Born {
+		return status.Term
+	}
+	return 0
 }
 
 // mayCreateCluster reports whether a store may bootstrap, and has not finished that. It is then about to create an empty
@@ -223,20 +232,19 @@ func (s *Server) watchUnusedBackups(ctx context.Context) {
 	if copied == nil && !judgesInitial {
 		return
 	}
-	status, _ := s.GroupStatus(raft.DefaultGroup)
-	for !status.Born {
+	term := s.clusterTerm()
+	for ; term == 0; term = s.clusterTerm() {
 		if !clock.Sleep(ctx, unusedBackupInterval) {
 			return
 		}
-		status, _ = s.GroupStatus(raft.DefaultGroup)
 	}
-	if copied != nil && !s.wasRestoredElsewhere(ctx, copied, status.Term) {
+	if copied != nil && !s.wasRestoredElsewhere(ctx, copied, term) {
 		s.addUnusedBackup(copied.report)
 	}
 	if !judgesInitial {
 		return
 	}
-	report := s.describeNeverRestored(status.Term)
+	report := s.describeNeverRestored(term)
 	if report == "" {
 		report = s.describeOtherSource(ctx)
 	}

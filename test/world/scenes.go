@@ -9,6 +9,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -19,7 +20,7 @@ import (
 
 // This file tests the test. A seed stops showing a rare situation when the product changes, so scenes provoke them on purpose.
 
-// scene is a run with one scripted step. It either needs an exception, or lacks the evidence for one and must fail.
+// scene is a run with one scripted step. It needs an exception, or lacks the evidence for one and must fail, or must simply pass.
 type scene struct {
 	name    string
 	shape   shape
@@ -33,6 +34,7 @@ var (
 	calmTrio  = shape{servers: 3, groups: 1, way: asPod, faultless: true} // Pods have no witness, whose election would add a term.
 	onePod    = shape{servers: 1, groups: 1, way: asPod, model: true, edit: editInitialValue, faults: faults}
 	oneListed = shape{servers: 1, groups: 1, way: fromList, faults: faults}
+	calmList  = shape{servers: 3, groups: 1, way: fromList, faultless: true}
 	diskTrio  = shape{servers: 3, groups: 1, way: fromFile, onDisk: true, shortLog: true, faults: faults}
 )
 
@@ -46,6 +48,7 @@ var scenes = []scene{
 	{name: "voters-lose-state", shape: diskTrio, run: (*world).unmountVotersStates, needs: onlyLearnerHasState},
 	{name: "writer-fails-beside-learner", shape: diskTrio, run: (*world).closeWriterBesideLearner, failure: "the status succeeds"},
 	{name: "placed-file-stays", shape: oneListed, run: (*world).placeUnusableFile, failure: "a placed backup is not restored"},
+	{name: "joiner-has-a-copy", shape: calmList, run: (*world).restoreWithCutOffJoiner},
 }
 
 func (s scene) plan() plan {
@@ -208,4 +211,36 @@ func (w *world) placeUnusableFile() {
 	w.own(os.WriteFile(w.cluster.placedBackup, []byte("not a backup"), 0o600))
 	w.copyBackupTo(w.cluster.servers[0])
 	w.crashAtEachSync()
+}
+
+var joinedWithoutTerm = regexp.MustCompile(`msg=membership .* term=0\b`)
+
+// restoreWithCutOffJoiner gives a copy of the restored backup to a server that joins. That server is cut off when it has the
+// bootstrap record, but no term yet. It must not report the copy as skipped.
+func (w *world) restoreWithCutOffJoiner() {
+	b := w.takeBackup()
+	w.abandonCluster()
+	c := w.newCluster(3)
+	c.placedBackup, c.founders = b.args[0], c.founders[:1]
+	w.writeConfig(c, c.file)
+	w.cluster = c
+	w.scriptedFounding = func() {
+		joiner := c.servers[2]
+		w.kill(joiner)
+		w.copyBackupTo(joiner)
+		joiner.machine.NetworkDelay = 10 * time.Millisecond // The leader's next message cannot follow the record at once.
+		w.start(joiner)
+		for limit := w.Elapsed() + time.Minute; !joinedWithoutTerm.MatchString(joiner.process.Output()); time.Sleep(time.Millisecond) {
+			if w.Elapsed() > limit {
+				w.own(errors.New("the server was never a member without a term"))
+			}
+		}
+		reconnect := separate(joiner.machine, w.machinesBut(joiner)...)
+		time.Sleep(5 * time.Second)
+		reconnect()
+		joiner.machine.NetworkDelay = 0
+	}
+	w.found(b.state)
+	c.placedBackup = ""
+	w.takeOver()
 }
