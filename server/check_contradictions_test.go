@@ -15,6 +15,7 @@ import (
 	"github.com/oarlock/oarlock/internal/contradiction"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/persistentlog/memlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/server/replicacore"
@@ -51,11 +52,15 @@ func (c *cluster) crashAll() {
 	}
 }
 
-// abandonThirdLog lets servers 1 and 2 continue from old logs. Server 3 is down, and has entries of that many later terms.
-func (c *cluster) abandonThirdLog(terms int) *member {
+// abandonLastLog lets all servers but the last continue from old logs. That one is down, and has entries of that many later terms.
+func (c *cluster) abandonLastLog(terms int) *member {
 	c.start().propose("shared")
 	c.awaitSameState()
-	one, two := c.members[0].log.CrashCopy(0), c.members[1].log.CrashCopy(0)
+	early := c.members[:len(c.members)-1]
+	var copies []*memlog.Log
+	for _, m := range early {
+		copies = append(copies, m.log.CrashCopy(0))
+	}
 	for range terms {
 		c.crashAll()
 		c.start().leader()
@@ -65,11 +70,12 @@ func (c *cluster) abandonThirdLog(terms int) *member {
 	}
 	c.awaitSameState()
 	c.crashAll()
-	c.members[0].log, c.members[1].log = one, two
-	c.members[0].start()
-	c.members[1].start()
+	for i, m := range early {
+		m.log = copies[i]
+		m.start()
+	}
 	c.propose("new")
-	return c.members[2]
+	return c.members[len(early)]
 }
 
 func TestReplicaWithAnAbandonedHistoryStopsAtEachStart(t *testing.T) {
@@ -87,7 +93,7 @@ func TestReplicaWithAnAbandonedHistoryStopsAtEachStart(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				c := newCluster(t, 3, editingSends(test.edit))
-				late := c.abandonThirdLog(test.terms)
+				late := c.abandonLastLog(test.terms)
 				for range test.writes {
 					c.propose("more")
 				}
@@ -116,6 +122,56 @@ func TestReplicaWithAnAbandonedHistoryStopsAtEachStart(t *testing.T) {
 	}
 }
 
+// A transport keeps the messages for a server that is down, so that server can get the requests of an election that has ended.
+func TestLateRequestForAVoteDoesNotElectAnAbandonedHistory(t *testing.T) {
+	for _, request := range []raft.MessageType{raft.MessagePreVoteRequest, raft.MessageVoteRequest} {
+		t.Run(request.String(), func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				var queued atomic.Pointer[raft.Message]
+				c := newCluster(t, 3, editingSends(func(m *raft.Message) {
+					if m.Type == request && m.To == 3 {
+						queued.Store(m)
+					}
+				}))
+				late := c.abandonLastLog(3)
+				term, m := c.leader().status().Term, *queued.Load()
+				sender, err := c.members[m.From-1].log.Identity()
+				require.NoError(t, err)
+				m.FromStore = sender.Store // A transport would set it.
+				late.start()
+				late.server.Receive([]raft.Message{m})
+				<-late.server.Done()
+				require.ErrorIs(t, late.status().Fenced, contradiction.ErrFound)
+				require.Equal(t, term, c.leader().status().Term, "the leader was deposed")
+			})
+		})
+	}
+}
+
+func TestStartingMemberDoesNotSpreadTheTermOfAnAbandonedHistory(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		var isCut atomic.Bool // the majority's messages do not reach servers 4 and 5
+		c := newCluster(t, 5, editingSends(func(m *raft.Message) {
+			if isCut.Load() && m.From <= 3 && m.To > 3 {
+				m.Group++
+			}
+		}))
+		starting, late := c.members[3], c.abandonLastLog(3)
+		starting.crash(0)
+		c.propose("without server 4")
+		term := c.leader().status().Term
+		isCut.Store(true)
+		starting.start()
+		late.start()
+		time.Sleep(time.Minute) // Server 4 asks for votes, and only server 5 can answer.
+		isCut.Store(false)
+		<-late.server.Done()
+		require.ErrorIs(t, late.status().Fenced, contradiction.ErrFound)
+		require.Equal(t, term, c.leader().status().Term, "the leader was deposed")
+		require.NoError(t, starting.server.Barrier(t.Context(), group))
+	})
+}
+
 func TestMajorityContinuesAfterItHasElectedAnAbandonedHistory(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var two atomic.Bool // server 2 takes part
@@ -125,7 +181,7 @@ func TestMajorityContinuesAfterItHasElectedAnAbandonedHistory(t *testing.T) {
 			}
 		}))
 		two.Store(true)
-		late := c.abandonThirdLog(3)
+		late := c.abandonLastLog(3)
 		c.propose("saves the commit")
 		c.members[0].crash(0)
 		c.members[1].crash(0)
@@ -157,7 +213,7 @@ func TestReplicaDoesNotStopForALeaderThatStatesNoCommit(t *testing.T) {
 		c := newCluster(t, 3, editingSends(func(m *raft.Message) {
 			m.Notice = bytes.ReplaceAll(m.Notice, []byte("committed"), []byte("unknown-k"))
 		}))
-		late := c.abandonThirdLog(1)
+		late := c.abandonLastLog(1)
 		late.start()
 		time.Sleep(time.Minute)
 		require.Error(t, late.server.Barrier(t.Context(), group))
@@ -219,7 +275,7 @@ func TestRecordOfAContradictionEndsOnlyWithAnEqualChainHash(t *testing.T) {
 func TestLeaderReportsAndIgnoresAFollowerWithEntriesThatItNeverHad(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, editingSends(withoutComparison))
-		late := c.abandonThirdLog(1)
+		late := c.abandonLastLog(1)
 		late.start()
 		require.Error(t, late.server.Barrier(t.Context(), group))
 		require.Contains(t, c.leader().problems(), "the log of server 3 contradicts the leader's")

@@ -58,6 +58,7 @@ type logComparison struct {
 
 	held      []raft.Message // the leader's messages that wait for the comparison
 	heldBytes int
+	behind    []raft.ServerID // this turn's candidates for a term that the log has already reached; see noteCandidate
 
 	askedTerm       raft.Term
 	firstAt, nextAt time.Duration // when the leader of askedTerm was first asked, and may be asked again
@@ -96,6 +97,9 @@ func (c *logComparison) isForThisReplica(m *raft.Message) bool {
 // admitMessage reports whether a Raft message may be handled now.
 func (c *logComparison) admitMessage(now time.Duration, m *raft.Message) bool {
 	r := c.r
+	if c.pending && (m.Type == raft.MessagePreVoteRequest || m.Type == raft.MessageVoteRequest) {
+		c.noteCandidate(m)
+	}
 	if !c.pending || !isFromLeader(m) || !c.isForThisReplica(m) {
 		return true
 	}
@@ -126,6 +130,20 @@ func (c *logComparison) admitMessage(now time.Duration, m *raft.Message) bool {
 	}
 	m.PrevIndex, m.PrevTerm = 0, 0 // Without them, the heartbeat commits nothing.
 	return true
+}
+
+// noteCandidate withholds the rejection of a candidate whose term this log has already reached. The rejection would spread
+// a term that may come from an abandoned history, and so depose a working leader before the logs are compared. The candidate
+// loses nothing: it cannot get this vote, and each server that could vote for it still answers.
+func (c *logComparison) noteCandidate(request *raft.Message) {
+	if request.Term <= c.r.node.Status().LastTerm {
+		c.behind = append(c.behind, request.From)
+	}
+}
+
+func (c *logComparison) isWithheld(m raft.Message) bool {
+	isVoteResponse := m.Type == raft.MessagePreVoteResponse || m.Type == raft.MessageVoteResponse
+	return isVoteResponse && m.Reject && slices.Contains(c.behind, m.To)
 }
 
 // expectsAnswer reports whether the leader that has sent m may still answer a question. Unless the transport is known to
@@ -209,7 +227,7 @@ func (c *logComparison) setNote(note error) {
 	c.r.shared.notes.setForGroup(c.r.group.ID, fmt.Sprint("log comparison ", c.r.group.ID), note)
 }
 
-// turn completes the turn's messages. It marks a leader's, and removes acknowledgements that are not justified yet.
+// turn completes the turn's messages. It marks a leader's, and removes responses that are not justified yet.
 func (c *logComparison) turn(time.Duration) {
 	r := c.r
 	if c.pending && r.role == raft.RoleLeader && r.hasCommittedInTerm() { // A quorum has compared its logs with this one.
@@ -217,6 +235,9 @@ func (c *logComparison) turn(time.Duration) {
 	}
 	if c.noted && r.tail.Chain != c.lastChain {
 		c.setNote(nil)
+	}
+	if len(c.behind) > 0 {
+		r.work.Sends, c.behind = slices.DeleteFunc(r.work.Sends, c.isWithheld), nil
 	}
 	for i := range r.work.Sends {
 		switch m := &r.work.Sends[i]; {

@@ -33,6 +33,8 @@ type volumeRun struct {
 	words   int
 	written [][]byte // by group, the latest word that was acknowledged
 	late    []*host  // the minority whose volumes are newer
+	// shared has, by group, the last entry of both histories. It is set only for the first reads after all hosts have started together.
+	shared []raft.Index
 	// recorded has the stored state of each replica that has started with the record of a contradiction.
 	recorded map[*replica]logSummary
 }
@@ -89,6 +91,7 @@ func (v *volumeRun) run() {
 		h.store = images[h]
 	}
 	v.late = late
+	deliverQueued := v.queueForLateHosts()
 	v.powerOn(early)
 	v.advance(early)
 	w.net.repeatRate = pick(v.rand, 0, 0.3)
@@ -98,12 +101,51 @@ func (v *volumeRun) run() {
 		v.settle(early)
 		v.powerOff(early)
 		v.powerOn(early)
+		v.shared = shared
+	} else if canSpareOne := len(early)-1 > len(hosts)/2; canSpareOne {
+		v.restartBesideLateHosts(early[0], early[1:])
 	}
 	v.powerOn(late)
+	if v.rand.IntN(2) == 0 {
+		deliverQueued()
+	}
+	w.onSend = nil
 	v.settle(hosts)
+	v.shared = nil
 	v.write(2)
 	v.settle(hosts)
 	v.restartLate(early)
+}
+
+// restartBesideLateHosts restarts an early host, which then hears only from the late ones for a while. So it asks them for votes.
+func (v *volumeRun) restartBesideLateHosts(h *host, majority []*host) {
+	w := v.world
+	v.powerOff([]*host{h})
+	v.write(2)
+	isInMajority := func(number int) bool { return slices.Contains(majority, w.hosts[number-1]) }
+	heal := w.net.addCut(func(from, to int) bool { return isInMajority(from) && !isInMajority(to) })
+	w.after(3*w.plan.ElectionTimeoutMax, heal)
+	v.powerOn([]*host{h})
+}
+
+// queueForLateHosts keeps the requests for votes that are sent to the late hosts, as a transport does until it has a connection.
+// The result delivers those whose sender has not restarted since.
+func (v *volumeRun) queueForLateHosts() (deliver func()) {
+	w := v.world
+	var queued []raft.Message
+	w.onSend = func(m raft.Message) {
+		isRequest := m.Type == raft.MessagePreVoteRequest || m.Type == raft.MessageVoteRequest
+		if isRequest && slices.Contains(v.late, w.findHost(m.To, m.ToStore)) {
+			queued = append(queued, m)
+		}
+	}
+	return func() {
+		for _, m := range queued {
+			if from := w.findHost(m.From, m.FromStore); from.run == m.FromRun {
+				w.net.deliver(m, w.findHost(m.To, m.ToStore), from)
+			}
+		}
+	}
 }
 
 // lowestCommits returns, by group, the last entry that all the hosts know to be committed.
@@ -219,13 +261,22 @@ func (v *volumeRun) read(r *replica, served func()) {
 	r.inputs.Query(kv.Get(volumeKey), raft.Consistency{}, false, completionFunc(func(result []byte, err error) {
 		switch {
 		case err != nil:
-		case bytes.Contains(result, want):
+		case bytes.Contains(result, want), v.hasIncomparableLeader(r.group):
 			served()
 		default:
 			v.world.fail(checkRestoredRead, "server %v group %d returns %q, which lacks %s", r.host, r.group, result, want)
 		}
 	}))
 	r.scheduleTurn()
+}
+
+// hasIncomparableLeader reports whether a late host has won the election after a common start, and has compacted the
+// shared entries since its image was taken. It then overwrites the others' writes, as docs/failures/lost-disk.md says.
+func (v *volumeRun) hasIncomparableLeader(group raft.GroupID) bool {
+	return v.shared != nil && slices.ContainsFunc(v.late, func(h *host) bool {
+		st := h.replicas[group-1].core.Status()
+		return st.Role == raft.RoleLeader && st.First > v.shared[group-1]
+	})
 }
 
 func (v *volumeRun) handleStop(r *replica, why error) {

@@ -38,7 +38,7 @@ type world struct {
 	fullTrace  *strings.Builder // the trace of all events; nil if the run is not traced
 	userTrace  *strings.Builder // the shorter trace for a user's state machine; nil if it is not recorded
 	failure    *Failure
-	onSend     func(raft.Message) // gets a copy of each sent message; set only in a rival cluster (rival.go)
+	onSend     func(raft.Message) // gets a copy of each sent message; set only in a second cluster (rival.go, volumes.go)
 	userOracle *userOracle        // checks the user's state machine; nil if the run tests none
 	volumes    *volumeRun         // takes the place of the oracle in a cluster with restored volumes; otherwise nil
 
