@@ -75,6 +75,8 @@ type server struct {
 
 	release int
 	defects
+
+	busyUntil moment // the end of its latest slow call
 }
 
 func (s *server) String() string { return fmt.Sprint(s.id) }

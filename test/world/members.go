@@ -443,10 +443,25 @@ func (w *world) doChores() {
 
 func (w *world) transferTo(s *server) {
 	args := []string{"leader", "transfer", w.cluster.file, s.String()}
-	if w.attempt(args...) != nil {
+	if w.faultless {
+		w.service.stir()
+		time.Sleep(w.upTo(time.Second))
+		w.require(w.eventually(func() error { return w.transferUnlessBusy(s, args) }), ruleProgress, taskOf(args))
+	} else if w.attempt(args...) != nil {
 		w.returnVotes()
 		w.must(args...)
 	}
+}
+
+// transferUnlessBusy runs a transfer without faults. The leader may refuse it only because s was in a slow call.
+func (w *world) transferUnlessBusy(s *server, args []string) error {
+	began := w.Elapsed()
+	_, err := w.tryPatiently(args...)
+	wasBusy := s.busyUntil > began
+	if err != nil && !(wasBusy && strings.Contains(err.Error(), "is still executing its log")) {
+		w.fail(ruleProgress, taskOf(args), err)
+	}
+	return err
 }
 
 // program simulates an admin program in Go: it calls main with a new client that has the operator's rights.

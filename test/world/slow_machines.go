@@ -13,6 +13,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/kv"
 	"github.com/oarlock/oarlock/statemachine/kv/diskkv"
+	"github.com/oarlock/oarlock/test/world/internal/virtual"
 )
 
 // This file makes the applications of a run without faults slow. They stay correct.
@@ -75,6 +76,7 @@ func (m slowMachine) delay(kind callKind) {
 func (m slowMachine) beSlow(kind callKind) {
 	if kind != writeCalls { // Commands continue while a snapshot is written.
 		m.w.noteSlowCall(m.group, m.w.newName(string(kind)))
+		m.noteBusy(m.w.callTime)
 	}
 	time.Sleep(m.w.callTime)
 }
@@ -92,8 +94,18 @@ func (m slowMachine) work(requests ...[]byte) {
 	}
 	if total > busyCallTime {
 		m.w.noteSlowCall(m.group, name)
+		m.noteBusy(total)
 	}
 	time.Sleep(total)
+}
+
+// noteBusy records that the calling server begins a slow call of that length.
+func (m slowMachine) noteBusy(length time.Duration) {
+	for _, s := range m.w.cluster.servers {
+		if s.process == virtual.Current() {
+			s.busyUntil = max(s.busyUntil, m.w.Elapsed()+length)
+		}
+	}
 }
 
 func commandsOf(entries []statemachine.Entry) (commands [][]byte) {
