@@ -5,6 +5,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/assert"
@@ -50,6 +51,7 @@ func TestRolloutComparesUnhashedEntriesWithThePreviousProgramOrNamesThem(t *test
 					require.Contains(t, m.awaitReplay().ReplayDiffers, "start the previous program again")
 				}
 				c.sell(1)
+				synctest.Wait() // A sale needs only a majority. Unless this server has stored it too, it has nothing to replay.
 				c.restart(m, byKill, tillProgram{release: 2})
 				found := m.awaitReplay()
 				c.requireAllSales(m)
