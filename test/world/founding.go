@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -66,7 +67,8 @@ func (w *world) found(first state) {
 		w.allow(w.upTo(time.Minute)) // The shards are copied last.
 	}
 	stopWriting()
-	if lostDisk && (c.isRestored() || w.groups > 1) && w.isStuckAsDocumented() {
+	hasLaterSteps := c.isRestored() || w.groups > 1
+	if lostDisk && (hasLaterSteps && w.isStuckAsDocumented() || w.hasBootstrappedTooLate()) {
 		w.logf("  emptying all directories")
 		w.kill(c.servers...)
 		for _, s := range c.servers {
@@ -175,6 +177,29 @@ func (w *world) isStuckAsDocumented() bool {
 		return !hasThreeVoters
 	}
 	return born[1] && len(born) < w.groups
+}
+
+// hasBootstrappedTooLate reports whether late confirmations have completed a bootstrap that another server had given up, so
+// that no majority of its stores is left (docs/reference/limits.md). No server may have a term, so nothing was written.
+func (w *world) hasBootstrappedTooLate() bool {
+	servers := w.cluster.servers
+	hasGivenUp := slices.ContainsFunc(servers, func(s *server) bool {
+		return s.process != nil && strings.Contains(s.process.Output(), "deleted an empty store whose bootstrap cannot finish")
+	})
+	if !hasGivenUp || w.eventually(func() error { return w.areMembers(servers...) }) == nil {
+		return false
+	}
+	voters, left := 0, 0
+	for _, s := range servers {
+		status, g, _ := w.ask(s) // A server without a store has no group.
+		if g.Term != 0 {
+			return false
+		}
+		if m := g.Membership.Membership; g.Born && m.IsVoter(status.Server, status.Store) {
+			voters, left = len(m.Voters), left+1
+		}
+	}
+	return left > 0 && left <= voters/2
 }
 
 // writeWhileFounding writes to group 1 until stop is called. No write may succeed before most of a list are voters.
