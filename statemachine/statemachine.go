@@ -68,6 +68,10 @@ type Entry struct {
 	// Command contains the proposed bytes. They are valid only until Apply returns. Do not modify them, and copy any
 	// that you need to retain.
 	Command []byte
+	// Level is the level of oarlock's own rules at this entry. It is at least 1, or 0 if no server has made the entry.
+	// Applications do not need it, but a state machine that contains an oarlock.Model must pass the entry on with it. It is
+	// left out when an Entry is stored in a model, or encoded as JSON or MessagePack.
+	Level uint64 `json:"-" msgpack:"-"`
 }
 
 // Snapshot is a point-in-time view of the state. WriteTo serializes that view and must not include later changes.

@@ -318,8 +318,7 @@ func (a *Applier) runTrialMigration(from wire.Rules, index raft.Index) error {
 		return nil
 	}
 	defer PinThread(a.durable)()
-	at := statemachine.Entry{Index: uint64(a.index), Term: uint64(a.term), Time: a.clusterTime}
-	if err := a.program.migrate(from, a.Rules(), at); err != nil || a.durable == nil {
+	if err := a.program.migrate(from, a.Rules(), a.lastEntry()); err != nil || a.durable == nil {
 		return err
 	}
 	return a.durable.ApplyDurable(nil, nil, uint64(index), func() []statemachine.Record { return nil })

@@ -149,7 +149,7 @@ func (s typeChecker) checkMap(t reflect.Type, path string) error {
 func (s typeChecker) checkFields(t reflect.Type, path string) error {
 	owners, isState := map[string]string{}, t == s.root && s.usage == inState
 	for f := range t.Fields() {
-		if names := droppedNames(f); names != nil && !slices.ContainsFunc(names, isNoName) {
+		if names := droppedNames(f); names != nil && !slices.ContainsFunc(names, isNoName) || isEntryLevel(t, f) {
 			continue
 		}
 		name, target := storedName(f), withoutPointer(f.Type)

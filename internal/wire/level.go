@@ -5,6 +5,9 @@ import "strings"
 // LevelMax is the highest level of rules that this release implements (design/upgrades.md#levels).
 const LevelMax = 2
 
+// LevelReload is the level at whose rise a layer reloads its fields (design/levels.md).
+const LevelReload = 3
+
 // Clients recognize two refusals of an upgrade by these texts, which are the same in all releases with level 2.
 const (
 	// RaiseDefaultGroupFirst means that the leader's replica of the default group has a lower level than the requested one.
