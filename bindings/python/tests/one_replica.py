@@ -10,18 +10,9 @@ import threading
 
 import oarlock
 from oarlock._locks import Mutex
-from oarlock._msgpack import pack, unpack
+from oarlock._msgpack import unpack
 from oarlock._simulated_calls import call_generator
 from oarlock._topics import collecting
-
-# The commands and queries of the collections in oarlock 0.2.0.
-RELEASED = {
-    "Dict": ("__setitem__ __delitem__ update setdefault pop replace clear", "__getitem__ __contains__ __len__ get copy"),
-    "Set": ("add discard clear", "__contains__ __len__ copy"),
-    "Queue": ("put get", "peek __len__"),
-    "Counter": ("add", "value"),
-    "Lock": ("acquire release", "owner"),
-}
 
 
 def snapshot_of(replica):
@@ -45,8 +36,8 @@ def start(replica, items, level=2, source=None):
 
 
 class OneReplica(oarlock.Client):
-    """``rules`` is "finalized", "level 1", "legacy", or "released" for a server that has only the queries of oarlock
-    0.2.0. A waiting query runs again only after one of its topics was marked, so a missing mark blocks it."""
+    """``rules`` is "finalized", "level 1" or "legacy". A waiting query runs again only after one of its topics was
+    marked, so a missing mark blocks it."""
 
     def __init__(self, kind, rules="finalized", answer_bytes_max=1 << 21):
         self.kind, self.rules, self.answer_bytes_max = kind, rules, answer_bytes_max
@@ -84,12 +75,7 @@ class OneReplica(oarlock.Client):
             return result
 
     def query(self, request, timeout=None, consistency=None):
-        call = unpack(request)
-        self.before_query(call)
-        if self.rules == "released":
-            if call["Method"] not in ("", *RELEASED[self.kind.__name__][1].split()):
-                return pack([f"AttributeError: this server has no query {call['Method']}", None])
-            request = pack({key: value for key, value in call.items() if key in ("Method", "Args")})
+        self.before_query(unpack(request))
         while True:
             with self._lock:
                 try:

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 import pytest
 from conftest import TIMEOUT
-from one_replica import RELEASED, OneReplica
+from one_replica import OneReplica
 
 import oarlock
 from oarlock._msgpack import pack, unpack
@@ -163,7 +163,7 @@ def test_a_collection_behaves_like_the_builtin_type(kind, builtin, seed):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-@pytest.mark.parametrize(("kind", "rules"), [(Queue, "finalized"), (Queue, "legacy"), (Queue, "released"), (PriorityQueue, "finalized"), (PriorityQueue, "legacy")])
+@pytest.mark.parametrize(("kind", "rules"), [(Queue, "finalized"), (Queue, "legacy"), (PriorityQueue, "finalized"), (PriorityQueue, "legacy")])
 def test_a_queue_behaves_like_deque_or_heapq(kind, rules, seed):
     rng, client, numbers = random.Random(seed), OneReplica(kind, rules), itertools.count()
     expected, local = deque() if kind is Queue else [], kind()
@@ -247,23 +247,29 @@ def test_a_queue_keeps_its_order_if_a_subclass_removes_or_moves_items(seed):
             assert next(iter(jobs.items.values())) == jobs.get()
 
 
+# The commands of the collections in oarlock 0.2.0.
+RELEASED = {
+    "Dict": "__setitem__ __delitem__ update setdefault pop replace clear",
+    "Set": "add discard clear",
+    "Queue": "put get",
+    "Counter": "add",
+    "Lock": "acquire release",
+}
+
+
 @pytest.mark.parametrize("name", RELEASED)
 def test_a_group_that_is_not_finalized_activates_only_the_commands_of_the_release(name):
     model = oarlock.Replica(getattr(oarlock.collections, name)).model
-    assert model.newest == dict.fromkeys(RELEASED[name][0].split(), 1)
+    assert model.newest == dict.fromkeys(RELEASED[name].split(), 1)
 
 
-def test_new_methods_work_with_a_server_of_the_release_or_name_the_way_out():
-    with OneReplica(Dict, "released").connect() as words:
+def test_new_methods_work_at_level_0_or_name_the_way_out():
+    with OneReplica(Dict, "legacy").connect() as words:
         words.update([("a", 1)], b=2)
         assert list(words) == ["a", "b"] and list(words.items()) == [("a", 1), ("b", 2)]
         with pytest.raises(AttributeError, match="popitem is not active.*oarlock upgrade finalize"):
             words.popitem()
-    with OneReplica(Dict, "released", answer_bytes_max=500).connect() as words:
-        words["a"] = "x" * 500
-        with pytest.raises(oarlock.AnswerTooLarge):
-            words.copy()
-    with OneReplica(Set, "released").connect() as names:
+    with OneReplica(Set, "legacy").connect() as names:
         names.add("a")
         assert names | {"b"} == {"a", "b"} and names.remove("a") is None and not names
 

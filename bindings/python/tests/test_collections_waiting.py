@@ -72,16 +72,15 @@ def test_get_waits_without_polling_and_only_for_its_own_queue(threads):
         assert [query["Method"] for query in queries[6:]] == ["jobs.peek", "urgent.peek"]
 
 
-@pytest.mark.parametrize("rules", ["finalized", "legacy", "released"])
+@pytest.mark.parametrize("rules", ["finalized", "legacy"])
 def test_get_times_out_or_receives_a_later_item(threads, rules):
-    client, queries = OneReplica(Queue, rules), []
+    client = OneReplica(Queue, rules)
     with client.connect() as jobs:
         with pytest.raises(Empty) as raised:
             jobs.get(timeout=0.01)
         assert isinstance(raised.value, (IndexError, queue.Empty)) and not client.commands
-        client.before_query = queries.append
         job = threads.submit(jobs.get, timeout=TIMEOUT)
-        wait_until(lambda: len(queries) >= 3)
+        wait_until(lambda: client.waiters)
         jobs.put(None)
         assert job.result(TIMEOUT) is None and len(jobs) == 0
         with pytest.raises(oarlock.UsageError):
@@ -158,17 +157,17 @@ def test_a_token_is_an_int():
     assert not token.wait_lost(TIMEOUT)
 
 
-@pytest.mark.parametrize("rules", ["finalized", "legacy", "released"])
+@pytest.mark.parametrize("rules", ["finalized", "legacy"])
 def test_hold_waits_until_the_lock_is_released(threads, rules):
-    client, queries = OneReplica(Lock, rules), []
+    client = OneReplica(Lock, rules)
     with client.connect() as locks:
         with locks.hold("door", LONG) as first:
             with pytest.raises(oarlock.TimeoutError, match="another owner still held the lock 'door'"), locks.hold("door", timeout=0.01):
                 pass
-            client.before_query, before = queries.append, len(client.commands)
+            before = len(client.commands)
             second = threads.submit(hold_once, locks)
-            wait_until(lambda: queries if rules == "released" else client.waiters)
-            assert not second.done() and (rules == "released" or len(client.commands) == before + 1)
+            wait_until(lambda: client.waiters)
+            assert not second.done() and len(client.commands) == before + 1
         assert second.result(TIMEOUT) > first and locks.owner("door") is None
 
 

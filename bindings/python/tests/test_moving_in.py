@@ -7,10 +7,8 @@ import contextlib
 import http.client
 import http.server
 import random
-import re
 import socket
 import threading
-import warnings
 from dataclasses import dataclass, field
 
 import pytest
@@ -54,13 +52,9 @@ def test_a_replicated_object_becomes_the_state_of_a_new_cluster(options, tmp_pat
         oarlock.Node(options(3), 3, Counter(), application="counter").create_from_backup(path)
 
 
-@pytest.mark.parametrize(
-    "start, strict, ran, warned",
-    [("level 2", True, 2, []), ("empty", True, 2, []), ("default", True, 1, ["level 1"]), ("default", False, 1, []), ("raised", True, 2, []),
-     ("not finalized", True, 1, ["level 0"])],
-)  # fmt: skip
-def test_a_strict_class_runs_the_active_version_in_an_inner_call_or_warns(options, tmp_path, start, strict, ran, warned):  # noqa: F811
-    @oarlock.replicated(strict=strict)
+@pytest.mark.parametrize("start, ran", [("level 2", 2), ("empty", 2), ("default", 1), ("raised", 2), ("not finalized", 1)])
+def test_an_inner_call_runs_the_active_version_from_level_2(options, tmp_path, start, ran):  # noqa: F811
+    @oarlock.replicated(strict=True)
     class Orders:
         def __init__(self) -> None:
             self.count: int = 0
@@ -84,13 +78,11 @@ def test_a_strict_class_runs_the_active_version_in_an_inner_call_or_warns(option
         1, address="", members={1: options(1).address}, settings={"upgrade.manual_finalize": start == "not finalized"},
         **{"initial_backup": tmp_path / "first.backup"} if imports else {},
     )  # fmt: skip
-    with warnings.catch_warnings(record=True) as caught:
-        for _ in range(2):  # The restart replays the entries of lower levels.
-            with oarlock.serve(Orders, own, 1, timeout=TIMEOUT) as orders:
-                if start == "raised":
-                    oarlock.node_of(orders).upgrade(oarlock.UpgradeAction.LEVEL_2, TIMEOUT)
-                assert orders.add_inside() == (ran, 7 * imports)
-    assert re.findall(r"Orders is strict, but its group has (level \d)", "".join(str(each.message) for each in caught)) == warned
+    for _ in range(2):  # The restart replays the entries of lower levels.
+        with oarlock.serve(Orders, own, 1, timeout=TIMEOUT) as orders:
+            if start == "raised":
+                oarlock.node_of(orders).upgrade(oarlock.UpgradeAction.LEVEL_2, TIMEOUT)
+            assert orders.add_inside() == (ran, 7 * imports)
 
 
 @pytest.mark.parametrize("durable", [False, True])

@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import functools
+import itertools
 import random
 import sys
 import textwrap
+import types
+import weakref
+from dataclasses import dataclass, field
 
 import pytest
 from conftest import SEED
@@ -167,3 +171,54 @@ def test_a_handler_counts_as_a_test_if_it_stops_an_attribute_error():
             stops = isinstance(error, ValueError)
         is_hidden = sys.version_info < (3, 12) and "self.index for" in source
         assert may_test_for(names["Names"], "index") == (stops and not is_hidden), source
+
+
+@pytest.mark.parametrize("strict", [False, True])
+def test_a_definition_constructs_twice_and_one_instance_at_a_time(strict):
+    """A constructor with a counter would give old logs another initial state if it ran more or less often."""
+    numbers, alive, others = itertools.count(1), weakref.WeakValueDictionary(), []
+
+    @oarlock.replicated(strict=strict)
+    @dataclass
+    class Depot:
+        number: int = field(default_factory=numbers.__next__)
+        toll: float = 3
+
+        def __post_init__(self):
+            others.append(len(alive))
+            alive[id(self)] = self
+
+    assert others == [0, 0] and next(numbers) == 2
+
+
+def test_the_search_of_the_code_evaluates_no_lazy_object():
+    lookups = []
+
+    def lazy(base):
+        def look_up(self, name):
+            lookups.append(name)
+            return base.__getattribute__(self, name)
+
+        return type("Lazy", (base,), {"__getattribute__": look_up, "__eq__": lambda self, other: look_up(self, "__eq__")})
+
+    settings, module, holder = lazy(object)(), lazy(types.ModuleType)("lazy"), lazy(type)("Holder", (), {"settings": lazy(object)()})
+
+    def helper():
+        return settings
+
+    helper.__wrapped__ = settings
+    lookups.clear()
+
+    @oarlock.replicated
+    @dataclass
+    class Depot:
+        @oarlock.command
+        def fee(self) -> int:
+            return 0
+
+        @oarlock.command(replaces="fee", version=2)
+        def higher_fee(self) -> int:
+            return settings.fee + module.fee + holder.settings.fee + helper().fee
+
+    oarlock.Replica(Depot)
+    assert not lookups

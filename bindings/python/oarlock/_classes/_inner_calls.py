@@ -46,29 +46,10 @@ def _versions_of(kind: type) -> dict[_Key, dict[int, str]]:
     return found
 
 
-def dispatches(function: Any) -> bool:
-    """Reports whether a call of ``function`` may run another version of its method."""
-    return function in _dispatchers
-
-
 def keep_dispatching(function: Any, wrapper: Any) -> None:
     """Lets a wrapper take the place of ``function``, which may run another version."""
     if function in _dispatchers:
         _dispatchers[wrapper] = _dispatchers[function]
-
-
-def newest_version(kind: type, name: str) -> str:
-    """Returns the attribute with the newest version of a command, or an empty string if the class lacks the command."""
-    attributes = _versions_of(kind).get(("command", name))
-    return attributes[max(attributes)] if attributes else ""
-
-
-def runs_instead(active: Any, function: Any) -> bool:
-    """Reports whether a call of the wrapper ``function`` from outside its command runs the method ``active``."""
-    if active is None:
-        return False
-    version: int = active.__oarlock__.version
-    return version > function.__oarlock__.version and version not in _dispatchers[function]
 
 
 def _active_version(instance: Any, kind: str, name: str) -> int:

@@ -1,11 +1,11 @@
 """Sends the answer of a query in pages, if it is longer than the caller accepts at once.
 
-    {"Method": NAME, "Args": ..., "Page": BYTES}                    a query; oarlock 0.2.0 ignores Page
+    {"Method": NAME, "Args": ..., "Page": BYTES}                    a query
     {"Method": "", "Answer": DIGEST, "Offset": N, "Page": BYTES}    the request for a further page
     [DIGEST, LENGTH, DATA]                                          a page
 
 The query runs once, so all pages come from one state. A server that does not hold the answer replies with a list of
-two items, as oarlock 0.2.0 does, and the caller starts again.
+two items, and the caller starts again.
 """
 
 from __future__ import annotations
