@@ -289,7 +289,7 @@ def test_only_a_method_without_arguments_can_be_marked(method):
 
 
 def test_pydantic_is_not_searched_wherever_it_is_installed():
-    assert not oarlock._classes._call_search.is_own(pydantic.BaseModel.__setattr__, frozenset(["pydantic"]))
+    assert not oarlock._classes._functions.is_own(pydantic.BaseModel.__setattr__, frozenset(["pydantic"]))
 
 
 def example_programs():

@@ -9,7 +9,7 @@ from typing import Any, Optional
 
 from .._values._after_restore import marked_names
 from .._values._types import Type
-from ._call_search import functions_in, unwrap
+from ._functions import functions_in, unwrap
 from ._inference import Program, Value, member_of
 from ._search import CONSTRUCTORS, Search, mangled
 from ._source import definition_of

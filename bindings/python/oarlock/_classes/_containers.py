@@ -9,7 +9,7 @@ from typing import Any
 
 from .._values._objects import attributes_of
 from .._values._types import Field, Type
-from ._call_search import functions_in, unwrap
+from ._functions import functions_in, unwrap
 from ._implicit import called_name
 from ._search import CONSTRUCTORS, mangled
 from ._source import definition_of

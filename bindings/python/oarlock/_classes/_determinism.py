@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from types import BuiltinFunctionType, ClassMethodDescriptorType, FunctionType, MethodType
 from typing import Any
 
-from ._call_search import unwrap
+from ._functions import unwrap
 from ._inference import Program
 from ._search import Search
 

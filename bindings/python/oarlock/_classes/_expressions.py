@@ -24,7 +24,7 @@ from .._failures import is_ours
 from .._values._hints import alternatives, annotations_of, type_parameters
 from .._values._objects import RESOURCES
 from .._values._types import SCALARS, has_form
-from ._call_search import visible_names
+from ._functions import visible_names
 
 _CONTAINERS = (list, tuple, dict, collections.deque, collections.Counter, collections.defaultdict)
 _RESOURCE_MAKERS: dict[Any, type] = {

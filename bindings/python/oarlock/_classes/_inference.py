@@ -12,7 +12,7 @@ from types import ModuleType
 from typing import Any, NamedTuple
 
 from .._values._types import SCALARS, Field, Type
-from ._call_search import namespace
+from ._functions import namespace
 
 CONTAINERS_MAX = 4  # Nothing is known of a value inside more containers.
 ITEMS_MAX = 30  # So many items stand for a global container.

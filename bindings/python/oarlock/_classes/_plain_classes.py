@@ -15,7 +15,7 @@ from .._values._hints import BARE, local_advice, refusal, type_parameters
 from .._values._objects import RESOURCES, attributes_of
 from .._values._records import is_model, record_of
 from .._values._types import SCALARS, has_form
-from ._call_search import visible_names
+from ._functions import visible_names
 from ._ordinary_classes import is_ordinary
 from ._source import definition_of
 

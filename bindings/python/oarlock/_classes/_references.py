@@ -7,8 +7,8 @@ import itertools
 from collections.abc import Iterator
 
 from .._values._types import Type
-from ._call_search import unwrap
 from ._constructors import mention, run_after_restore
+from ._functions import unwrap
 from ._implicit import called_name
 from ._inference import NONE, REBUILT, RECEIVED, UNKNOWN, Program, member_of
 from ._search import Body, Search, read_commands
