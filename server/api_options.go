@@ -40,7 +40,7 @@ type Options struct {
 
 	// Witness makes this server store the log and the snapshots of the default group, and execute nothing. It votes like any
 	// member, serves no reads, and leads only to pass on what another voter lacks. GroupOptions.StateMachine is ignored and
-	// may be nil. The cluster must have no other group, and no member of an earlier release. The initial member with the
+	// may be nil. The cluster must have no other group. The initial member with the
 	// lowest id cannot be a witness. Opening the same store without this option makes the server a full member.
 	Witness bool
 

@@ -8,8 +8,8 @@ import (
 )
 
 // A notice is a message between the replicas of a group that is not part of Raft. It consists of a topic and a
-// MessagePack value. Notices may be lost, duplicated or delayed, and servers of release 0.2.0 never receive them. A
-// replica ignores topics and fields that it does not know, so both can be added without a new protocol version.
+// MessagePack value. Notices may be lost, duplicated or delayed. A replica ignores topics and fields that it does not
+// know, so both can be added without a new protocol version.
 type noticeTopic byte
 
 // The topics. Their numbers are part of the protocol between servers (docs/dev/internal-formats.md).

@@ -160,7 +160,8 @@ func (r *replica) stepRaftMessage(now time.Duration, m *raft.Message) {
 	if !r.contradicted.admitMessage(now, m) || !r.comparison.admitMessage(now, m) {
 		return
 	}
-	if !r.witness.admitMessage(now, m) || !r.upgrades.exchangeReports(now, m) || !r.incoming.admitMessage(now, m) {
+	r.witness.noteMessage(now, m)
+	if !r.upgrades.exchangeReports(now, m) || !r.incoming.admitMessage(now, m) {
 		return
 	}
 	r.outgoing.noteMessage(now, m)

@@ -19,9 +19,9 @@ func (p *Plan) addWitnesses(r *rand.Rand) {
 	}
 }
 
-// allowsWitnesses reports whether the plan has faults, one group, several servers and no simulated earlier release.
+// allowsWitnesses reports whether the plan has faults, one group and several servers.
 func (p *Plan) allowsWitnesses() bool {
-	return !p.hasLoad() && p.Groups == 1 && p.Servers > 1 && !slices.Contains(p.upgrade.initial, 0)
+	return !p.hasLoad() && p.Groups == 1 && p.Servers > 1
 }
 
 // chooseWitnesses makes witnesses of the last initial member and of some other servers, but never of server 1.
