@@ -52,8 +52,7 @@ const (
 var (
 	// releasePages have the differences between releases as a topic.
 	releasePages = []string{
-		"docs/reference/upgrade-notes.md", "docs/reference/older-releases.md", "docs/reference/formats.md",
-		"docs/reference/client-protocol.md",
+		"docs/reference/upgrade-notes.md", "docs/reference/formats.md", "docs/reference/client-protocol.md",
 	}
 	dottedNumber = regexp.MustCompile(`\d+(?:\.\d+)+(?:-dev)?`)
 	release      = regexp.MustCompile(`^0\.[1-9]\d*\.0$`)
