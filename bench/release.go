@@ -11,8 +11,8 @@ import (
 
 // The flag -release compares with this release. internal/compat/releases.txt has its commit.
 const (
-	releaseVersion = "0.9.0"
-	releaseCommit  = "e9041d9a"
+	releaseVersion = "0.10.0"
+	releaseCommit  = "0373368d"
 )
 
 func (b *bench) releaseCheckout() *checkout {

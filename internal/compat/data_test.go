@@ -200,13 +200,18 @@ func TestTablesOfTheReleaseReplayToTheSameResultsAndContinue(t *testing.T) {
 	})
 }
 
+// withLastBackup returns a new directory, whose first start restores the backup beside the store in old.
+func withLastBackup(t *testing.T, old string) string {
+	dir := t.TempDir()
+	require.NoError(t, os.Mkdir(filepath.Join(dir, "data"), 0o700))
+	require.NoError(t, os.Rename(filepath.Join(old, "last.backup"), filepath.Join(dir, "data", "restore.backup")))
+	return dir
+}
+
 func TestBackupWithTablesOfTheReleaseIsRestoredAndContinues(t *testing.T) {
 	slowtest.Mark(t)
 	forHarbors(t, func(t *testing.T, old, storage string, want harborRecording) {
-		dir := t.TempDir()
-		require.NoError(t, os.Mkdir(filepath.Join(dir, "data"), 0o700))
-		require.NoError(t, os.Rename(filepath.Join(old, "last.backup"), filepath.Join(dir, "data", "restore.backup")))
-		got := continueHarbor(t, dir, storage, nil)
+		got := continueHarbor(t, withLastBackup(t, old), storage, nil)
 		require.Equal(t, want.Stored, got.Stored)
 		require.Equal(t, want.Results, got.Results)
 		require.Equal(t, want.Final, got.Final)
@@ -220,6 +225,18 @@ func TestLogWithAtomicCommandsOfTheReleaseReplaysToTheSameResultsAndContinues(t 
 			dir, want := unpack[harborRecording](t, version, "ferry")
 			require.NotEmpty(t, want.Sessions)
 			require.Equal(t, want, continueFerry(t, dir, storage, want.Sessions), storage)
+		}
+	})
+}
+
+func TestPointersAndMessagesOfTheReleaseAreReplayedAndRestored(t *testing.T) {
+	forRecordedReleases(t, "0.10.0", func(t *testing.T, version string) {
+		for _, storage := range []string{"memory", "disk"} {
+			dir, want := unpack[harborRecording](t, version, "customs")
+			require.NotEmpty(t, want.Sessions)
+			require.Equal(t, want, continueCustoms(t, dir, storage, want.Sessions), storage)
+			want.Sessions = nil
+			require.Equal(t, want, continueCustoms(t, withLastBackup(t, dir), storage, nil), storage)
 		}
 	})
 }

@@ -30,7 +30,7 @@ import oarlock
 
 DATA = HERE.parents[2] / "internal" / "compat" / "testdata"
 # The releases that wrote test data, and the level of their new groups.
-LEVELS = {"0.3.0": 1, "0.4.0": 2, "0.5.0": 2, "0.6.0": 2, "0.7.0": 2, "0.8.0": 2, "0.9.0": 2}
+LEVELS = {"0.3.0": 1, "0.4.0": 2, "0.5.0": 2, "0.6.0": 2, "0.7.0": 2, "0.8.0": 2, "0.9.0": 2, "0.10.0": 2}
 
 
 def since(first):
