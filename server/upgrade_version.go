@@ -7,7 +7,7 @@ import (
 )
 
 // release is written by scripts/version.sh. It is reported if the build does not name a tagged version.
-const release = "0.10.0"
+const release = "0.11.0-dev"
 
 // modulePath is this module's name in the build information of a program.
 const modulePath = "github.com/oarlock/oarlock"
