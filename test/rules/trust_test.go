@@ -74,6 +74,7 @@ func TestEachInvariantOnThePageOfTrustHasItsFunctionTestsAndPlantedBug(t *testin
 	}
 	report(t, trustPage, faults)
 	require.Greater(t, rows, 10)
+	bulletStart := regexp.MustCompile(`(?m)^(?:[-*+]|\d+\.) `)
 	promises := bulletStart.FindAllString(strings.SplitN(section(documents(t)["README.md"], "## What is promised"), "\n\n[", 2)[0], -1)
 	require.Len(t, promises, strings.Count(page, "| Invariant |"), "each promise of the README needs a table")
 }

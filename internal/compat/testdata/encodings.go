@@ -51,6 +51,19 @@ var codecs = map[string]codec{
 // otherForm names the recording whose form a codec no longer has; see design/upgrades.md#public-types.
 var otherForm = map[string]string{"json": "0.1.0.golden", "msgpack": "0.2.0.golden"}
 
+// renamed turns the names in the recordings into today's names. What an application has stored under a former name of a
+// type must still be decoded.
+var renamed = strings.NewReplacer(
+	".SetBackOptions ", ".RollbackOptions ",
+	"client/clientcore.", "client.",
+	"server/replicacore.", "server.",
+	"logtest.Story ", "logtest.Case ",
+	"logtest.Toll ", "logtest.TortureStats ",
+	"sim.Ambush ", "sim.StageFault ",
+	"sim.Order ", "sim.AdminRequest ",
+	"sim.OrderKind ", "sim.AdminKind ",
+)
+
 // sample is a value whose exported fields are all set, at every depth. Each field's value depends only on the path to
 // the field, so all versions choose the same value for the fields that they share.
 type sample struct {
@@ -253,7 +266,7 @@ func readRecordings(files []string) map[string][]recording {
 			if err != nil {
 				log.Fatalf("%s: %v", file, err)
 			}
-			key := fields[0] + " " + fields[1]
+			key := renamed.Replace(fields[0] + " " + fields[1])
 			recordings[key] = append(recordings[key], r)
 		}
 	}
