@@ -11,6 +11,6 @@ constant() { # constant FILE DECLARATION VALUE
 	grep -qFx "$2 \"$3\"" "$1" || { echo "$1 does not have version $3: run sh scripts/version.sh" >&2 && exit 1; }
 }
 
-constant server/upgrade_version.go 'const release =' "$version"
+constant internal/wire/release.go 'const Release =' "$version"
 constant capi/internal.h '#define OAR_VERSION' "$version"
 constant bindings/python/oarlock/_version.py 'VERSION =' "$(echo "$version" | sed 's/-dev$/.dev0/')"

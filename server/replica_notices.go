@@ -14,23 +14,23 @@ type noticeTopic byte
 
 // The topics. Their numbers are part of the protocol between servers (docs/dev/internal-formats.md).
 const (
-	topicProgramRequest noticeTopic = 1  // no value; asks for topicProgram
-	topicProgram        noticeTopic = 2  // a programReport
-	topicStopped        noticeTopic = 3  // a string: why the replica of a new member has stopped
-	topicCheck          noticeTopic = 8  // a wire.CheckNotice
-	topicProbe          noticeTopic = 16 // no value and no handler; sent only to convey the sender's history and application
-	topicLogQuestion    noticeTopic = 17 // a logQuestion
-	topicLogAnswer      noticeTopic = 18 // a logAnswer
-	topicLastBackup     noticeTopic = 24 // a backupMark
-	topicSurvey         noticeTopic = 32 // a wire.SurveyRequest
-	topicReport         noticeTopic = 33 // a wire.SurveyResponse
-	topicCommitRequest  noticeTopic = 34 // no value; asks the leader for topicCommit
-	topicCommit         noticeTopic = 35 // a commitNotice
-	topicProfile        noticeTopic = 40 // a profiles.Notice
-	topicBeat           noticeTopic = 48 // a wire.Beat
-	topicReceipt        noticeTopic = 49 // no value; the receiver's large messages are arriving over a congested link
-	topicSuccessor      noticeTopic = 50 // a successorNotice
-	topicTrial          noticeTopic = 51 // a trialNotice
+	topicProgramRequest noticeTopic = 1                // no value; asks for topicProgram
+	topicProgram        noticeTopic = 2                // a programReport
+	topicStopped        noticeTopic = 3                // a string: why the replica of a new member has stopped
+	topicCheck          noticeTopic = 8                // a wire.CheckNotice
+	topicProbe          noticeTopic = 16               // no value and no handler; sent only to convey the sender's history and application
+	topicLogQuestion    noticeTopic = 17               // a logQuestion
+	topicLogAnswer      noticeTopic = 18               // a logAnswer
+	topicLastBackup     noticeTopic = 24               // a backupMark
+	topicSurvey         noticeTopic = wire.TopicSurvey // a wire.SurveyRequest
+	topicReport         noticeTopic = wire.TopicReport // a wire.SurveyResponse
+	topicCommitRequest  noticeTopic = 34               // no value; asks the leader for topicCommit
+	topicCommit         noticeTopic = 35               // a commitNotice
+	topicProfile        noticeTopic = 40               // a profiles.Notice
+	topicBeat           noticeTopic = 48               // a wire.Beat
+	topicReceipt        noticeTopic = 49               // no value; the receiver's large messages are arriving over a congested link
+	topicSuccessor      noticeTopic = 50               // a successorNotice
+	topicTrial          noticeTopic = 51               // a trialNotice
 )
 
 // replicaNotices has the handlers that run in a turn. They get the encoded value, and return an error if it is malformed.

@@ -166,6 +166,14 @@ func (s peerHandler) PeerTrouble(peer raft.ServerID, _ raft.StoreID, problem err
 	}
 }
 
+// ReleaseRefused lists the refusal of a peer's release, for package tcp. The peer need not be a member yet: the refusal keeps
+// a new cluster from starting, and a server from joining.
+func (s peerHandler) ReleaseRefused(peer raft.ServerID, problem error) {
+	if s.shared.problems.set(fmt.Sprint("release of server ", peer), problem) {
+		s.hub.publish([]Event{{Kind: EventProblem, Server: peer, Err: problem}})
+	}
+}
+
 // sharesGroupWith reports whether this server and a peer are members of the same group. A missing connection to any
 // other server is not a problem.
 func (s *Server) sharesGroupWith(peer raft.ServerID) bool {

@@ -4,23 +4,21 @@ import (
 	"regexp"
 	"runtime/debug"
 	"sync"
-)
 
-// release is written by scripts/version.sh. It is reported if the build does not name a tagged version.
-const release = "0.11.0-dev"
+	"github.com/oarlock/oarlock/internal/wire"
+)
 
 // modulePath is this module's name in the build information of a program.
 const modulePath = "github.com/oarlock/oarlock"
 
 // Version returns the version of oarlock in the running program: the module's tag, or else the version of the source
-// code followed by the commit, if that is known. It is meant for people. Do not use it to detect features, because
-// releases 0.1.0 and 0.2.0 both report 0.1.0.
+// code followed by the commit, if that is known. It is meant for people: do not use it to detect features.
 func Version() string { return version() }
 
 var version = sync.OnceValue(func() string {
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
-		return release
+		return wire.Release
 	}
 	return versionOf(info)
 })
@@ -41,17 +39,17 @@ func versionOf(info *debug.BuildInfo) string {
 	}
 	if found := pseudoVersion.FindStringSubmatch(module.Version); found != nil {
 		if found[2] != "" {
-			return release + "+" + found[1] + ".dirty"
+			return wire.Release + "+" + found[1] + ".dirty"
 		}
-		return release + "+" + found[1]
+		return wire.Release + "+" + found[1]
 	}
 	if module.Version != "" && module.Version != "(devel)" {
 		return module.Version
 	}
 	for _, s := range info.Settings {
 		if s.Key == "vcs.revision" && info.Main.Path == modulePath && len(s.Value) >= 12 {
-			return release + "+" + s.Value[:12]
+			return wire.Release + "+" + s.Value[:12]
 		}
 	}
-	return release
+	return wire.Release
 }

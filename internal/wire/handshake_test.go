@@ -15,13 +15,13 @@ import (
 func exampleIdentity(server raft.ServerID) PeerIdentity {
 	return PeerIdentity{
 		Cluster: raft.ClusterID{0: 0xc1, 15: 9}, Server: server, Store: raft.StoreID{0: 0xa0, 15: byte(server)},
-		Run: raft.RunID(server) << 40, FrameBytesMax: 8 << 20, BlockBytesMax: 4 << 20,
+		Run: raft.RunID(server) << 40, FrameBytesMax: 8 << 20, BlockBytesMax: 4 << 20, Release: "7.1.0-dev",
 	}
 }
 
 func exampleHello() Hello {
 	return Hello{
-		VersionMin: 1, VersionMax: 3, Lane: LaneEntries, From: exampleIdentity(2), To: 1, ToStore: exampleIdentity(1).Store, Address: "two.example:7000",
+		VersionMin: 4, VersionMax: 4, Lane: LaneEntries, From: exampleIdentity(2), To: 1, ToStore: exampleIdentity(1).Store, Address: "two.example:7000",
 		ClientAddress: "two.example:7500",
 	}
 }
@@ -37,7 +37,7 @@ func readOnlyFrame(t require.TestingT, b []byte) Frame {
 func TestHandshakeEncodingMatchesTheGoldenFile(t *testing.T) {
 	compareGolden(t, "handshake.golden", []goldenCase{
 		{"magic and hello", AppendHello(nil, exampleHello())},
-		{"welcome", AppendWelcome(nil, Welcome{Version: 1, From: exampleIdentity(1)})},
+		{"welcome", AppendWelcome(nil, Welcome{Version: 4, From: exampleIdentity(1)})},
 		{"refusal", AppendRefused(nil, &Refused{Code: RefusedCluster, Reason: "another cluster"})},
 		{"keepalive", AppendKeepalive(nil)},
 	})
@@ -50,7 +50,7 @@ func TestHandshakeRoundTrips(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, exampleHello(), got)
 
-	w := Welcome{Version: 1, From: exampleIdentity(1)}
+	w := Welcome{Version: 4, From: exampleIdentity(1)}
 	welcome, err := DecodeAnswer(readOnlyFrame(t, AppendWelcome(nil, w)))
 	require.NoError(t, err)
 	require.Equal(t, w, welcome)
@@ -64,7 +64,7 @@ func TestHandshakeRoundTrips(t *testing.T) {
 
 func TestHandshakeOfALaterVersionMayBeLonger(t *testing.T) {
 	whole := AppendHello(nil, exampleHello())[len(PeerMagic)+FrameHeaderSize:]
-	grown := append(append([]byte{0x90 | helloValues + 2}, whole[1:]...), 0x01, 0xa1, 'x')
+	grown := append(append([]byte{0x90 | helloValues + 1}, whole[1:]...), 0xa1, 'x')
 	h, err := DecodeHello(Frame{Type: FrameHello, Head: grown})
 	require.NoError(t, err)
 	require.Equal(t, exampleHello(), h)
@@ -75,7 +75,7 @@ func TestHandshakeRefusesAMismatchedPeer(t *testing.T) {
 	version, err := Accept(local, exampleHello())
 	require.NoError(t, err)
 	require.EqualValues(t, exampleHello().VersionMax, version, "the highest version that both support")
-	require.NoError(t, Agree(exampleIdentity(2), 1, raft.StoreID{}, Welcome{Version: 1, From: local}))
+	require.NoError(t, Agree(exampleIdentity(2), 1, raft.StoreID{}, Welcome{Version: 4, From: local}))
 
 	cases := []struct {
 		name  string
@@ -87,6 +87,8 @@ func TestHandshakeRefusesAMismatchedPeer(t *testing.T) {
 		{"another store", RefusedStore, func(h *Hello) { h.ToStore[4] = 1 }},
 		{"our own id, and no store named", RefusedServer, func(h *Hello) { h.From.Server, h.ToStore = 1, raft.StoreID{} }},
 		{"our own id and store", RefusedServer, func(h *Hello) { h.From = exampleIdentity(1) }},
+		{"an outdated release", RefusedRelease, func(h *Hello) { h.From.Release = "0.9.0" }},
+		{"an outdated release of another cluster", RefusedCluster, func(h *Hello) { h.From.Release, h.From.Cluster[3] = "0.9.0", 1 }},
 		{"no id", RefusedServer, func(h *Hello) { h.From.Server = 0 }},
 		{"another cluster", RefusedCluster, func(h *Hello) { h.From.Cluster[3] = 1 }},
 		{"blocks larger than our frames", RefusedLimits, func(h *Hello) { h.From.BlockBytesMax = 8<<20 - FrameOverheadMax + 1 }},
@@ -99,13 +101,13 @@ func TestHandshakeRefusesAMismatchedPeer(t *testing.T) {
 		require.ErrorIs(t, err, &Refused{Code: c.code}, c.name)
 		require.False(t, errors.Is(err, &Refused{Code: RefusedBusy}))
 		if c.code != RefusedVersion && c.name != "another receiver" && c.name != "another store" {
-			err = Agree(local, h.From.Server, raft.StoreID{}, Welcome{Version: 1, From: h.From})
+			err = Agree(local, h.From.Server, raft.StoreID{}, Welcome{Version: 4, From: h.From})
 			require.ErrorIs(t, err, &Refused{Code: c.code}, c.name)
 		}
 	}
-	require.ErrorIs(t, Agree(local, 3, raft.StoreID{}, Welcome{Version: 1, From: exampleIdentity(2)}), &Refused{Code: RefusedServer})
+	require.ErrorIs(t, Agree(local, 3, raft.StoreID{}, Welcome{Version: 4, From: exampleIdentity(2)}), &Refused{Code: RefusedServer})
 	require.ErrorIs(t, Agree(local, 2, raft.StoreID{}, Welcome{Version: PeerVersionMax + 1, From: exampleIdentity(2)}), &Refused{Code: RefusedVersion})
-	require.ErrorIs(t, Agree(local, 2, exampleIdentity(3).Store, Welcome{Version: 1, From: exampleIdentity(2)}), &Refused{Code: RefusedStore})
+	require.ErrorIs(t, Agree(local, 2, exampleIdentity(3).Store, Welcome{Version: 4, From: exampleIdentity(2)}), &Refused{Code: RefusedStore})
 }
 
 // While a server is being replaced, the old and the new server have the same id and may need to connect.
@@ -116,20 +118,40 @@ func TestServersWithTheSameIDConnectOnlyIfTheStoreIsNamed(t *testing.T) {
 	h.From = other
 	_, err := Accept(local, h)
 	require.NoError(t, err)
-	require.NoError(t, Agree(other, 1, local.Store, Welcome{Version: 1, From: local}))
-	require.ErrorIs(t, Agree(other, 1, raft.StoreID{}, Welcome{Version: 1, From: local}), &Refused{Code: RefusedServer})
-	require.ErrorIs(t, Agree(local, 1, local.Store, Welcome{Version: 1, From: local}), &Refused{Code: RefusedServer})
+	require.NoError(t, Agree(other, 1, local.Store, Welcome{Version: 4, From: local}))
+	require.ErrorIs(t, Agree(other, 1, raft.StoreID{}, Welcome{Version: 4, From: local}), &Refused{Code: RefusedServer})
+	require.ErrorIs(t, Agree(local, 1, local.Store, Welcome{Version: 4, From: local}), &Refused{Code: RefusedServer})
 }
 
-// Older versions send neither the expected store nor their own addresses.
-func TestHelloWithoutStoreAndAddressesIsAccepted(t *testing.T) {
+// The handshake of 0.10.0 ends before the release.
+func TestHandshakeWithoutAReleaseIsAccepted(t *testing.T) {
 	want := exampleHello()
-	want.ToStore, want.Address, want.ClientAddress = raft.StoreID{}, "", ""
+	want.From.Release = ""
 	head := AppendHello(nil, want)[len(PeerMagic)+FrameHeaderSize:]
-	short := append([]byte{0x90 | helloValuesMin}, head[1:len(head)-2-18]...)
-	h, err := DecodeHello(Frame{Type: FrameHello, Head: short})
+	h, err := DecodeHello(Frame{Type: FrameHello, Head: append([]byte{0x90 | helloValuesWithAddresses}, head[1:len(head)-1]...)})
 	require.NoError(t, err)
 	require.Equal(t, want, h)
+	_, err = Accept(exampleIdentity(1), h)
+	require.NoError(t, err)
+
+	head = AppendWelcome(nil, Welcome{Version: 4, From: want.From})[FrameHeaderSize:]
+	w, err := DecodeAnswer(Frame{Type: FrameWelcome, Head: append([]byte{0x90 | welcomeValuesMin}, head[1:len(head)-1]...)})
+	require.NoError(t, err)
+	require.Equal(t, want.From, w.From)
+	require.NoError(t, Agree(exampleIdentity(1), 2, raft.StoreID{}, w))
+}
+
+func TestShortHelloOfAnOldProtocolIsRefusedForItsRelease(t *testing.T) {
+	old := exampleHello()
+	old.VersionMin, old.VersionMax = 1, 1
+	old.ToStore, old.Address, old.ClientAddress, old.From.Release = raft.StoreID{}, "", "", ""
+	head := AppendHello(nil, old)[len(PeerMagic)+FrameHeaderSize:]
+	h, err := DecodeHello(Frame{Type: FrameHello, Head: append([]byte{0x90 | helloValuesMin}, head[1:len(head)-3-18]...)})
+	require.NoError(t, err)
+	require.Equal(t, old, h)
+	_, err = Accept(exampleIdentity(1), h)
+	require.ErrorIs(t, err, &Refused{Code: RefusedRelease})
+	require.ErrorContains(t, err, "server 2 runs oarlock 0.2.0 or earlier")
 }
 
 func TestHelloOmitsAnAddressThatIsTooLong(t *testing.T) {
@@ -161,7 +183,7 @@ func TestPeerMagicCannotBeginARequestOfAClient(t *testing.T) {
 
 func FuzzHandshake(f *testing.F) {
 	f.Add(AppendHello(nil, exampleHello())[len(PeerMagic):])
-	f.Add(AppendWelcome(nil, Welcome{Version: 1, From: exampleIdentity(1)}))
+	f.Add(AppendWelcome(nil, Welcome{Version: 4, From: exampleIdentity(1)}))
 	f.Add(AppendRefused(nil, &Refused{Code: RefusedCluster, Reason: "another cluster"}))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		for _, head := range [][]byte{b, b[min(len(b), FrameHeaderSize):]} {

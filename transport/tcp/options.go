@@ -157,6 +157,6 @@ func (o Options) Validate() error {
 func (o Options) identity() wire.PeerIdentity {
 	return wire.PeerIdentity{
 		Cluster: o.Local.Cluster, Server: o.Local.Server, Store: o.Local.Store, Run: o.Local.Run,
-		FrameBytesMax: o.Local.FrameBytesMax, BlockBytesMax: o.Local.BlockBytesMax,
+		FrameBytesMax: o.Local.FrameBytesMax, BlockBytesMax: o.Local.BlockBytesMax, Release: wire.Release,
 	}
 }

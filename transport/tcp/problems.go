@@ -74,12 +74,14 @@ func (t *Transport) problemLoop() {
 	ticker := time.NewTicker(t.options.KeepaliveInterval)
 	defer ticker.Stop()
 	known := make(map[*peer]*peerHistory)
+	refusals := make(map[raft.ServerID]string)
 	for {
 		select {
 		case <-t.ctx.Done():
 			return
 		case now := <-ticker.C:
 			t.checkPeers(known, now)
+			t.reportReleaseRefusals(refusals, now)
 		}
 	}
 }

@@ -35,6 +35,7 @@ func identity(id raft.ServerID) wire.PeerIdentity {
 	l := localOf(id)
 	return wire.PeerIdentity{
 		Cluster: l.Cluster, Server: l.Server, Store: l.Store, Run: l.Run, FrameBytesMax: l.FrameBytesMax, BlockBytesMax: l.BlockBytesMax,
+		Release: wire.Release,
 	}
 }
 
@@ -164,7 +165,7 @@ func dialAsServer(t testing.TB, address net.Addr, h wire.Hello) (net.Conn, *wire
 }
 
 func hello(from, to raft.ServerID, lane wire.Lane) wire.Hello {
-	return wire.Hello{VersionMin: 1, VersionMax: 1, Lane: lane, From: identity(from), To: to}
+	return wire.Hello{VersionMin: wire.PeerVersionMin, VersionMax: wire.PeerVersionMax, Lane: lane, From: identity(from), To: to}
 }
 
 // requireClosed reads until the other side closes the connection.
@@ -214,7 +215,7 @@ func startFakePeerOn(
 		mu.Lock()
 		count++
 		mu.Unlock()
-		if _, err := conn.Write(wire.AppendWelcome(nil, wire.Welcome{Version: 1, From: identity(id)})); err == nil {
+		if _, err := conn.Write(wire.AppendWelcome(nil, wire.Welcome{Version: wire.PeerVersionMax, From: identity(id)})); err == nil {
 			serve(conn, frames, h.Lane)
 		}
 	}
