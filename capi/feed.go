@@ -194,8 +194,6 @@ func (f *feedBinding) end(err error) {
 		first = gone.First
 	case errors.Is(err, server.ErrHistoryLost):
 		failed.status = C.OAR_ERR_FEED_HISTORY
-	case errors.Is(err, errors.ErrUnsupported):
-		failed.status = C.OAR_ERR_UNSUPPORTED
 	}
 	C.oar_feed_end(f.object, failed.status, C.CString(cAdvice.Replace(failed.text)), C.uint64_t(first))
 }

@@ -72,7 +72,7 @@ func (c *Client) BackupFile(ctx context.Context, path string, o BackupOptions) (
 // Backup in another way. For a backup set, it reports each group.
 //
 // The call succeeds if at least one server has stored the report. Servers that were unreachable get it from the others.
-// The error matches errors.ErrUnsupported if all servers that responded are too old. The call is safe to retry.
+// The call is safe to retry.
 func (c *Client) RecordBackup(ctx context.Context, info backup.Info) error {
 	return admin.Of(c).RecordBackup(ctx, info)
 }

@@ -15,8 +15,7 @@ import (
 )
 
 const (
-	// writeBytesMax limits the size of one write. Each completed write counts as activity, because servers up to 0.4.0
-	// send no receipts.
+	// writeBytesMax limits the size of one write. Each completed write counts as activity.
 	writeBytesMax = 256 << 10
 	// spareBytesMax is the largest write buffer that is kept for the next batch.
 	spareBytesMax = 1 << 20

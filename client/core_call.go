@@ -84,6 +84,9 @@ func (k *call) acceptsAnyServer() bool { return k.anyServer || k.consistency.Lev
 // isQuery reports whether the operation reads from the state machine.
 func (o Op) isQuery() bool { return o == OpQuery || o == OpQueryLocal }
 
+// isIndexed reports whether the response to the operation includes a log index.
+func (o Op) isIndexed() bool { return o == OpPropose || o.isQuery() }
+
 // checkConsistency validates the optional consistency argument and returns the level to use. The default is
 // linearizable.
 func checkConsistency(op Op, given []Consistency) (c Consistency, err error) {
@@ -124,7 +127,6 @@ type call struct {
 
 	consistency Consistency
 	anyServer   bool       // the query began as a stale one, so it does not need the leader
-	indexed     bool       // the response will include a log index
 	seenIndex   raft.Index // core.seenIndex when the call was sent
 	resultIndex uint64     // the result's log index (done.Index), once the call has succeeded
 	losses      uint32     // historyState.losses when the call was sent

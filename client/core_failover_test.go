@@ -200,13 +200,13 @@ func TestStaleQueriesDoNotWaitForASilentLeader(t *testing.T) {
 func TestReadAnySwitchesFromASilentServerWithoutProbing(t *testing.T) {
 	s := newCoreDriver(t, coreOptions{Addresses: threeAddresses, ReadFrom: ReadAny, Seed: 1})
 	s.startQuery("first", Consistency{})
-	id, at := s.connectWithIndexes()
+	id, at := s.connectLatest()
 	s.respondWithIndex(id, s.takeRequest(id, wire.MethodQuery), 1)
 	s.startQuery("q", Consistency{})
 	for len(s.dials) == 1 {
 		s.advanceToDeadline()
 	}
-	next, other := s.connectWithIndexes()
+	next, other := s.connectLatest()
 	require.NotEqual(t, at, other)
 	require.Equal(t, []connID{id}, s.hangups)
 	s.respondWithIndex(next, s.takeRequest(next, wire.MethodQuery), 1)
@@ -218,7 +218,7 @@ func TestReadAnySwitchesFromASilentServerWithoutProbing(t *testing.T) {
 func TestReadAnyReusesItsCandidateLinkAtTheSecondSilence(t *testing.T) {
 	s := newCoreDriver(t, coreOptions{Addresses: threeAddresses, ReadFrom: ReadAny, Seed: 1})
 	s.startQuery("first", Consistency{})
-	id, _ := s.connectWithIndexes()
+	id, _ := s.connectLatest()
 	s.respondWithIndex(id, s.takeRequest(id, wire.MethodQuery), 1)
 	s.startQuery("q", Consistency{})
 	query := s.takeRequest(id, wire.MethodQuery)
@@ -226,7 +226,7 @@ func TestReadAnyReusesItsCandidateLinkAtTheSecondSilence(t *testing.T) {
 		s.advanceToDeadline()
 	}
 	s.answerPings(id)
-	other, _ := s.connectWithIndexes()
+	other, _ := s.connectLatest()
 	require.Empty(t, s.hangups)
 	for len(s.hangups) == 0 {
 		s.advanceToDeadline()
@@ -287,7 +287,7 @@ func memberAddresses(addresses ...string) (all []wire.ClientAddress) {
 }
 
 func (s *coreDriver) respondWithMembers(id connID, r wire.ClientRequest, members []wire.ClientAddress) {
-	hello := wire.ClientHello{Version: 1, Cluster: make([]byte, 16), Members: members}
+	hello := wire.ClientHello{Version: 1, Feed: true, Cluster: make([]byte, 16), Members: members}
 	raw, err := wire.AppendClientValue(nil, r.ID, hello)
 	require.NoError(s.t, err)
 	s.respond(id, raw)
@@ -460,7 +460,7 @@ func TestSlowReadSurvivesFailoversBetweenBusyServers(t *testing.T) {
 		require.Less(t, s.now, 10*time.Second, "the client leaves every server before it can answer")
 		if dials < len(s.dials) {
 			dials = len(s.dials)
-			id, _ = s.connectWithIndexes()
+			id, _ = s.connectLatest()
 		}
 		for s.answerPings(id); len(s.sent[id]) > 0; s.answerPings(id) {
 			if r := s.takeRequest(id, wire.MethodQuery); string(r.Body) == "slow" {

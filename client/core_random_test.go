@@ -40,8 +40,8 @@ func (m *model) startCalls(calls int) {
 func (m *model) finishCalls() {
 	f := m.faults
 	// A lagging follower does not recover.
-	m.faults = modelFaults{oldServers: f.oldServers, laggingAnswersBusy: f.laggingAnswersBusy, responseBytesMax: f.responseBytesMax, finalized: f.finalized}
-	m.faults.spareServers, m.faults.exactIndexes, m.faults.smallServer = f.spareServers, f.exactIndexes, f.smallServer
+	m.faults = modelFaults{laggingAnswersBusy: f.laggingAnswersBusy, responseBytesMax: f.responseBytesMax, finalized: f.finalized}
+	m.faults.spareServers, m.faults.smallServer = f.spareServers, f.smallServer
 	m.leader = 1 + m.random.IntN(m.servers)
 	m.run(m.now + 5*time.Second) // wait until no server is frozen, because a frozen server could lose the next entry
 	m.start(OpPropose, 1)        // the last query may be waiting for this entry
@@ -109,12 +109,12 @@ func drawFaults(t *rapid.T) modelFaults {
 		sessionless: rapid.Bool().Draw(t, "sessionless"), outstandingBytesMax: int(p("few bytes", 400)),
 		window: uint64(p("small window", 10)), resultBytesMax: int(p("few results", 500)),
 		freeze:  p("freeze", 0.02),
-		readAny: rapid.Bool().Draw(t, "read any"), oldServers: p("old", 1) == 1, staysBehind: p("behind", 0.3),
+		readAny: rapid.Bool().Draw(t, "read any"), staysBehind: p("behind", 0.3),
 		followerLag: p("sicken", 0.02), laggingAnswersBusy: rapid.Bool().Draw(t, "sick says busy"), responseBytesMax: int(p("small responses", 60)),
 		finalized: rapid.Bool().Draw(t, "finalized"), localServer: rapid.IntRange(0, 3).Draw(t, "local server"),
 		blocking: rapid.SampledFrom([]float64{0, 0.5, 1}).Draw(t, "blocking"), spareServers: int(p("spares", 3)),
 		outstandingMax: rapid.SampledFrom([]int{0, 0, 1, 3, 20}).Draw(t, "outstanding"), diskFull: p("disk full", 0.05),
-		smallServer: int(p("small server", 2)), exactIndexes: rapid.Bool().Draw(t, "exact indexes"),
+		smallServer: int(p("small server", 2)),
 	}
 }
 
@@ -149,7 +149,6 @@ func TestSessionCallsSucceedDespiteLostResponsesAndLeaderChanges(t *testing.T) {
 	for seed := range uint64(40) {
 		f := modelFaults{connectionLoss: 0.05, leaderChange: 0.1, busy: 0.05, responseLoss: 0.05, lateExecution: 0.1}
 		f.window, f.finalized, f.localServer, f.blocking = 4*(seed%2), true, int(seed%4), 0.9
-		f.exactIndexes = seed%3 == 0
 		m := runWithFaults(seed, f, 400)
 		m.check(t)
 		for _, k := range m.calls {

@@ -121,7 +121,7 @@ func (s *coreDriver) fail(id connID, r wire.ClientRequest, err error) {
 }
 
 func (s *coreDriver) succeed(id connID, r wire.ClientRequest) {
-	s.respond(id, wire.AppendClientBytes(nil, r.ID, append([]byte("did "), r.Body...)))
+	s.respond(id, wire.AppendClientIndexed(nil, r.ID, 0, append([]byte("did "), r.Body...)))
 }
 
 // connect completes the latest dial and answers its hello.
@@ -145,7 +145,7 @@ func (s *coreDriver) connectLink(d dial, server uint64, members ...wire.ClientAd
 	s.collectActions()
 	hello := s.takeRequest(d.Conn, wire.MethodHello)
 	require.Empty(s.t, s.sent[d.Conn], "nothing is sent before the server has said who it is")
-	raw, err := wire.AppendClientValue(nil, hello.ID, wire.ClientHello{Version: 1, Cluster: bytes.Repeat([]byte{1}, 16), Server: server, CommandBytesMax: 1000, Members: members})
+	raw, err := wire.AppendClientValue(nil, hello.ID, wire.ClientHello{Version: 1, Feed: true, Cluster: bytes.Repeat([]byte{1}, 16), Server: server, CommandBytesMax: 1000, Members: members})
 	require.NoError(s.t, err)
 	s.respond(d.Conn, raw)
 	return d.Conn
@@ -391,6 +391,38 @@ func TestCommandNeverReachesAnotherCluster(t *testing.T) {
 	require.Contains(t, s.hangups, id)
 }
 
+func TestCallFailsOnlyIfEveryServerIsTooOld(t *testing.T) {
+	for name, upgraded := range map[string]bool{"all are old": false, "one is upgraded": true} {
+		t.Run(name, func(t *testing.T) {
+			s := newCoreDriver(t, coreOptions{Addresses: []string{"one", "two"}, Sessionless: true})
+			connectOld := func() {
+				id := s.dials[len(s.dials)-1].Conn
+				s.core.Connected(s.now, id)
+				s.collectActions()
+				hello := wire.ClientHello{Version: 1, Cluster: bytes.Repeat([]byte{1}, 16), Server: 1, CommandBytesMax: 1000, Indexes: true, History: true}
+				raw, err := wire.AppendClientValue(nil, s.takeRequest(id, wire.MethodHello).ID, hello)
+				require.NoError(t, err)
+				s.respond(id, raw)
+				require.Empty(t, s.sent[id])
+			}
+			s.start(OpPropose, "a")
+			connectOld()
+			require.Empty(t, s.completed)
+			s.advanceToDeadline()
+			if upgraded {
+				id, _ := s.connectLatest()
+				s.succeed(id, s.takeRequest(id, wire.MethodPropose))
+				require.Equal(t, "did a", string(s.completed["a"].Result))
+				return
+			}
+			connectOld()
+			require.ErrorIs(t, s.completed["a"].Err, ErrVersion)
+			require.NotErrorIs(t, s.completed["a"].Err, ErrUnknown)
+			require.ErrorContains(t, s.completed["a"].Err, "server 1 runs oarlock 0.8.0 or earlier; upgrade the servers")
+		})
+	}
+}
+
 func TestCallFailsIfNoServerHostsTheGroup(t *testing.T) {
 	s := newCoreDriver(t, coreOptions{Addresses: []string{"one", "two"}, Sessionless: true})
 	s.start(OpPropose, "a")
@@ -558,7 +590,7 @@ func TestCallsDoNotAllocateInSteadyState(t *testing.T) {
 		s.core.Actions()
 		spare = s.core.TakeOutput(id, spare)
 		request++
-		answer = wire.AppendClientBytes(answer[:0], request, body)
+		answer = wire.AppendClientIndexed(answer[:0], request, 0, body)
 		r, err := wire.ParseClientResponse(answer)
 		if err != nil {
 			t.Fatal(err)

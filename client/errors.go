@@ -76,7 +76,8 @@ var (
 	ErrResultTooLarge = wire.ErrResultTooLarge
 	// ErrMalformed means that a request, response or argument is invalid.
 	ErrMalformed = wire.ErrMalformed
-	// ErrVersion means that the client and the server have no protocol version in common.
+	// ErrVersion means that the client and the server have no protocol version in common, or that the server
+	// is too old for this client.
 	ErrVersion = wire.ErrVersion
 	// ErrCluster means that the server belongs to a different cluster.
 	ErrCluster = wire.ErrCluster

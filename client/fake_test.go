@@ -93,7 +93,7 @@ func (f *fakeCluster) answer(name string, r wire.ClientRequest) (answer []byte, 
 	case f.hung:
 		return nil, false
 	case r.Method == wire.MethodHello:
-		out, err := wire.AppendClientValue(nil, r.ID, wire.ClientHello{Version: 1, Cluster: make([]byte, 16), Server: uint64(name[1] - '0'), CommandBytesMax: 1 << 16})
+		out, err := wire.AppendClientValue(nil, r.ID, wire.ClientHello{Version: 1, Feed: true, Cluster: make([]byte, 16), Server: uint64(name[1] - '0'), CommandBytesMax: 1 << 16})
 		if err != nil {
 			panic(err)
 		}
@@ -116,7 +116,7 @@ func (f *fakeCluster) answer(name string, r wire.ClientRequest) (answer []byte, 
 	case r.Method == wire.MethodBarrier:
 		return wire.AppendClientTrue(nil, r.ID), false
 	case r.Method == wire.MethodQuery:
-		return wire.AppendClientBytes(nil, r.ID, r.Body), false
+		return wire.AppendClientIndexed(nil, r.ID, 0, r.Body), false
 	}
 	s := f.sessions[r.Session]
 	if r.Session != 0 && s == nil {
@@ -134,7 +134,7 @@ func (f *fakeCluster) answer(name string, r wire.ClientRequest) (answer []byte, 
 		f.responsesToLose--
 		return nil, true
 	}
-	return wire.AppendClientBytes(nil, r.ID, []byte(result)), false
+	return wire.AppendClientIndexed(nil, r.ID, 0, []byte(result)), false
 }
 
 // moveLeader makes another server the leader.

@@ -70,15 +70,13 @@ type modelFaults struct {
 	outstandingMax int
 	diskFull       float64 // a leader refuses a proposal with an error that a retry would not fix
 	smallServer    int     // this server accepts only short requests; 0 if there is none
-	exactIndexes   bool    // servers answer a retry with the index of the execution, or mark their index as inexact
 
 	readAny     bool    // queries go to any server
-	oldServers  bool    // servers report no log index and support only two consistency levels
 	staysBehind float64 // a server that lacks the entries for a query refuses instead of catching up
 	freeze      float64 // a server pauses for a while, and its connections stay open
 
 	followerLag        float64 // another follower falls far behind, and the previous one recovers
-	laggingAnswersBusy bool    // such a follower answers ErrBusy to everything, as version 0.2.0 does
+	laggingAnswersBusy bool    // such a follower answers ErrBusy to everything, as if its inbox were full
 	responseBytesMax   int     // the client's limit; 0 means none
 
 	spareServers    int  // how many servers are announced for spare connections
@@ -352,7 +350,7 @@ func (m *model) handOver(h handover) {
 	m.addTrace("hand over %d %s", h.conn, p.Command)
 	m.runWhenUnfrozen(conn, m.now, func() {
 		m.serve(conn, wire.ClientRequest{
-			ID: h.id, Method: wire.MethodPropose, Session: p.Session, Sequence: p.Sequence, Floor: p.Floor, Body: p.Command, Indexed: !m.faults.oldServers,
+			ID: h.id, Method: wire.MethodPropose, Session: p.Session, Sequence: p.Sequence, Floor: p.Floor, Body: p.Command, Indexed: true,
 		})
 	})
 }
@@ -416,7 +414,7 @@ func (m *model) refuse(conn *modelConn, id uint32, err error) {
 func (m *model) hello(server int) wire.ClientHello {
 	hello := wire.ClientHello{
 		Version: 1, Cluster: bytes.Repeat([]byte{7}, 16), Server: uint64(server), CommandBytesMax: 1000,
-		Indexes: !m.faults.oldServers, Feed: m.faults.exactIndexes,
+		Feed: true,
 	}
 	if server == m.faults.smallServer {
 		hello.CommandBytesMax = 50
@@ -506,10 +504,12 @@ func (m *model) refuseIfLagging(conn *modelConn, r wire.ClientRequest) bool {
 
 // answerBarrier responds to the client's leadership probe.
 func (m *model) answerBarrier(conn *modelConn, r wire.ClientRequest) {
-	switch m.leader {
-	case conn.server:
+	switch {
+	case conn.replaced:
+		m.scheduleAfter(m.faults.leaderWait, func() { m.refuse(conn, r.ID, wire.ErrNoLeader) })
+	case m.leader == conn.server:
 		m.respond(conn, wire.AppendClientTrue(nil, r.ID))
-	case 0:
+	case m.leader == 0:
 		m.refuse(conn, r.ID, wire.ErrNoLeader)
 	default:
 		m.refuse(conn, r.ID, &wire.NotLeaderError{Leader: raft.ServerID(m.leader), Address: fmt.Sprintf("s%d", m.leader)})
@@ -561,7 +561,7 @@ func (m *model) apply(r wire.ClientRequest) []byte {
 		s.results[r.Sequence] = result
 	}
 	index := m.log.add(m.now)
-	if known && m.faults.exactIndexes && r.Indexed {
+	if known {
 		if !m.faults.finalized { // The session has only the result.
 			return wire.AppendClientInexact(nil, r.ID, index, []byte(result))
 		}
@@ -703,12 +703,9 @@ func (m *model) read(server int, r wire.ClientRequest) []byte {
 	return m.reply(r, raft.Index(*applied), fmt.Sprintf("answer to %s at %d", r.Body, *applied))
 }
 
-// reply encodes a result, with its index if the request asked for one.
+// reply encodes a result with its index.
 func (m *model) reply(r wire.ClientRequest, index raft.Index, result string) []byte {
-	if r.Indexed {
-		return wire.AppendClientIndexed(nil, r.ID, index, []byte(result))
-	}
-	return wire.AppendClientBytes(nil, r.ID, []byte(result))
+	return wire.AppendClientIndexed(nil, r.ID, index, []byte(result))
 }
 
 // recordQueryIndex parses the log index that a query's result reflects.
@@ -726,9 +723,7 @@ func (m *model) checkRead(t require.TestingT, k *modelCall) {
 	case Linearizable, Lease:
 		least = m.log.indexAt(k.began)
 	case Bounded:
-		if !m.faults.oldServers { // old servers get a linearizable read instead, which ignores MinIndex
-			least = max(int(k.seenAtStart), int(c.MinIndex))
-		}
+		least = max(int(k.seenAtStart), int(c.MinIndex))
 		if c.MaxAge > 0 {
 			least = max(least, m.log.indexAt(k.began-c.MaxAge))
 		}

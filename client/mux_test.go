@@ -77,12 +77,12 @@ func serveWithLimits(conn net.Conn, requestsMax, bytesMax int) {
 		}
 		switch request, _, _ := wire.ParseClientRequest(raw); {
 		case request.Method == wire.MethodHello:
-			out, _ := wire.AppendClientValue(nil, request.ID, wire.ClientHello{Version: 1, Cluster: make([]byte, 16), Server: 1, OutstandingMax: requestsMax})
+			out, _ := wire.AppendClientValue(nil, request.ID, wire.ClientHello{Version: 1, Feed: true, Cluster: make([]byte, 16), Server: 1, OutstandingMax: requestsMax})
 			_, _ = conn.Write(out)
 		case request.Group > 1:
 			requests, bytes = requests+1, bytes+len(request.Body)+128
 		default:
-			_, _ = conn.Write(wire.AppendClientBytes(nil, request.ID, nil))
+			_, _ = conn.Write(wire.AppendClientIndexed(nil, request.ID, 0, nil))
 		}
 	}
 }

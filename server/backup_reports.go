@@ -33,7 +33,7 @@ type backupMark struct {
 }
 
 // follows reports whether m is newer than other, by index and then by time. A backup of a later entry thus replaces a
-// mark whose time came from a wrong clock. LagMax decides last, because older servers drop it when they pass a mark on.
+// mark whose time came from a wrong clock. LagMax decides last.
 func (m backupMark) follows(other backupMark) bool {
 	return cmp.Or(cmp.Compare(m.Index, other.Index), cmp.Compare(m.Time, other.Time), cmp.Compare(m.LagMax, other.LagMax)) > 0
 }

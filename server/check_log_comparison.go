@@ -30,7 +30,7 @@ type logAnswer struct {
 	Chain    uint64      `msgpack:"chain"` // the chain hash after Match, or 0 if it is compacted
 	First    raft.Index  `msgpack:"first"` // the first entry of the leader's log
 	Round    raft.Round  `msgpack:"round"` // the leader's latest heartbeat round
-	// Committed is true if the leader has committed an entry of its own term. Release 0.6.0 omits it.
+	// Committed is true if the leader has committed an entry of its own term.
 	Committed bool `msgpack:"committed"`
 }
 
@@ -208,7 +208,7 @@ func (c *logComparison) finish(byChain bool) {
 }
 
 var errComparedByTerms = errors.New("the log with which this server started was compared with the leader's only by terms, " +
-	"because the leader runs an older release or has compacted those entries; this note ends with the next entry")
+	"because the leader has not answered or has compacted those entries; this note ends with the next entry")
 
 // logNote emits no EventProblem, because a healthy server that needs a snapshot has the note too.
 func (c *logComparison) logNote() {

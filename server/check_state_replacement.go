@@ -87,7 +87,7 @@ func (s *stateReplacement) checkReplaceable(force bool) error {
 	case compare.SameState(own, source):
 		return fmt.Errorf("%w: server %d had the same state as the leader at the latest check", ErrRejected, r.checks.self.Server)
 	case compare.LacksWritesOf(source, own, last.reports):
-		return wire.LosesWritesError(r.leader, r.checks.self.Server)
+		return losesWritesError(r.leader, r.checks.self.Server)
 	case !compare.IsMajority(last.membership, last.reports, func(one *wire.CheckReport) bool { return compare.SameState(one, source) }):
 		var missing []raft.ServerID
 		for _, v := range slices.Concat(last.membership.Voters, last.membership.Outgoing) {
@@ -237,4 +237,11 @@ func (s *stateReplacement) keepStateBeforeInstall(now time.Duration, j *fetchJob
 	}
 	r.fetcher.postpone(j)
 	return true
+}
+
+// losesWritesError refuses to replace the state of target with that of a leader which has refused early writes.
+func losesWritesError(leader, target raft.ServerID) error {
+	return fmt.Errorf("%w: at the latest check, the leader, server %d, had refused writes %s, and server %d had completed them, "+
+		"so the replacement would lose them: start the previous program on every server, and run `oarlock verify`; force the "+
+		"replacement only to accept that loss", wire.ErrRejected, leader, wire.EarlyWriteCause, target)
 }

@@ -7,7 +7,7 @@ import (
 )
 
 // announceSpares returns what a response to hello says about spare connections. For a quarter of the pairs of a client
-// and a server it says nothing, like an earlier release.
+// and a server it says nothing, like a server that knows no voters.
 func (c *conn) announceSpares() (members []wire.ClientAddress, voters []uint64) {
 	if !c.keepsSpares() {
 		return nil, nil

@@ -23,7 +23,7 @@ func serveEndingChange(conn net.Conn) {
 		for raw, _ := r.Buffered(); raw != nil; raw, _ = r.Buffered() {
 			request, _, _ := wire.ParseClientRequest(raw)
 			out, _ := wire.AppendClientValue(nil, request.ID, map[wire.Method]any{
-				wire.MethodHello:            wire.ClientHello{Version: 1, Cluster: make([]byte, 16), Server: 1, CommandBytesMax: 1 << 16},
+				wire.MethodHello:            wire.ClientHello{Version: 1, Feed: true, Cluster: make([]byte, 16), Server: 1, CommandBytesMax: 1 << 16},
 				wire.MethodPlanMembership:   wire.ClientPlanOf(raft.MembershipPlan{}, wire.ErrChangeOpen),
 				wire.MethodChangeMembership: wire.ClientMembershipOf(raft.MembershipAt{}),
 			}[request.Method])

@@ -4,7 +4,7 @@ import "time"
 
 // Receipt is the notification [2, "receipt", []]. Either side of a client connection sends it while a long message is
 // arriving, because the sender cannot see through the buffers on the way (design/clients.md#receipts). A server sends
-// receipts only after it has received one. Servers up to 0.4.0 ignore them.
+// receipts only after it has received one.
 const Receipt = "\x93\x02\xa7receipt\x90"
 
 // receiptInterval is the shortest time between two receipts. It is below the silence after which a client sends a ping.

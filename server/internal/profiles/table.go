@@ -15,7 +15,7 @@ import (
 const (
 	// entriesMax keeps the table within persistentlog.RecordBytesMax.
 	entriesMax = 512
-	// Unconfirmed entries are offered again after a delay that doubles. Servers of release 0.2.0 never confirm any.
+	// Unconfirmed entries are offered again after a delay that doubles.
 	retryMin, retryMax = 20 * time.Millisecond, 10 * time.Second
 )
 
