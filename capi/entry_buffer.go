@@ -47,6 +47,7 @@ func (f *entryBuffer) fill(entries []statemachine.Entry) (at *C.oar_entry, size 
 		e := &entries[i]
 		list[i] = C.oar_entry{
 			index: C.uint64_t(e.Index), term: C.uint64_t(e.Term), time: C.int64_t(e.Time), command_len: C.size_t(len(e.Command)),
+			level: C.uint64_t(e.Level),
 		}
 		if len(e.Command) > 0 {
 			list[i].command = unsafe.Pointer(&bytes[head])

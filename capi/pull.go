@@ -12,6 +12,7 @@ import (
 	"runtime/cgo"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 	"unsafe"
 
@@ -29,6 +30,7 @@ type pullHost struct {
 	applyFlags  C.uint32_t
 	topics      statemachine.Topics
 	admitted    typed.Shapes // commands with these shapes need no ADMIT item; used only by work that never overlaps
+	level       atomic.Uint64
 
 	firstItem  sync.Once
 	awaitFirst func() error // waits for the snapshot that prepareWithoutWaiting queued; nil if there is none
@@ -161,6 +163,7 @@ func (p *pullHost) prepareWithoutWaiting() *pullSnapshot {
 func (p *pullHost) newItem(kind C.uint32_t) *C.struct_oar_work_item {
 	item := new(C.struct_oar_work_item)
 	item.work.kind, item.work.group = kind, p.group
+	item.work.level = C.uint32_t(p.level.Load())
 	return item
 }
 
@@ -330,6 +333,8 @@ func (p *pullHost) sync(index uint64) error {
 }
 
 func (p *pullHost) markedTopics() *statemachine.Topics { return &p.topics }
+
+func (p *pullHost) followLevel(level uint64) { p.level.Store(level) }
 
 func (p *pullHost) setVersion(active uint64) error {
 	item := p.newItem(C.OAR_WORK_SET_VERSION)

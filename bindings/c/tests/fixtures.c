@@ -61,7 +61,7 @@ static oar_status apply(void *user_data, const oar_entry *entries, size_t count,
     call_hook(m, "apply");
     for (size_t i = 0; i < count; i++) {
         size_t len = entries[i].command_len < sizeof command - 1 ? entries[i].command_len : sizeof command - 1;
-        CHECK(entries[i].reserved == 0 && (i == 0 || entries[i].index > entries[i - 1].index));
+        CHECK(i == 0 || (entries[i].index > entries[i - 1].index && entries[i].level == entries[0].level));
         if (len > 0) memcpy(command, entries[i].command, len);
         command[len] = '\0';
         oar_status status = execute(m, command, count - i, results);
