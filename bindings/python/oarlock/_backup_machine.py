@@ -11,8 +11,10 @@ from ._blocking import forbid_on_machine_thread, machine_threads
 from ._callbacks import Callbacks
 from ._config import Path, path_bytes
 from ._errors import Error
+from ._levels import LEVEL_MAX
 from ._machine import StateMachine, declaration, pull_flags
 from ._replica import Replica
+from ._running import running
 
 
 def backup_machine(
@@ -21,15 +23,13 @@ def backup_machine(
     """Writes the state of a ``StateMachine``, or of an instance of a ``replicated`` class, to a new backup file. This
     is how existing data enters a cluster::
 
-        oarlock.backup_machine("first.backup", Stock(items=load_from_old_database()), level=2)
+        oarlock.backup_machine("first.backup", Stock(items=load_from_old_database()))
         node = oarlock.Node(options, 1, oarlock.Replica(Stock)).create_from_backup("first.backup")
-
-    Pass ``level=2``, the level of rules that a cluster gets if it begins empty. The default is level 1, where a replicated
-    class does not behave as in a unit test: a call such as ``self.add()`` always runs version 1.
 
     ``index`` is the last log index that the data has used, if it comes from another replicated log; new entries get
     higher ones. ``version`` is the version that the state is in, by default the machine's highest. No migration runs.
-    ``application`` and ``application_version`` are those that you will pass to ``Node``.
+    ``application`` and ``application_version`` are those that you will pass to ``Node``. ``level`` is the level of oarlock's
+    rules, by default the highest. Pass a lower one only to import into a held group.
 
     The file appears only once it is complete and durable. Raises Exists rather than overwriting a file. Cluster time
     starts at 0 in the new cluster. Never start a server with ``machine`` or its storage: the others would lack its data.
@@ -49,6 +49,7 @@ def backup_machine(
     source.application = _abi.checked_text(application or getattr(machine, "_replicated_name", ""), "application")
     source.application_version = _abi.checked_text(application_version, "application_version")
     machine_threads.add(threading.get_ident())
+    running.is_import, running.host_level = True, min(level or LEVEL_MAX, LEVEL_MAX)  # The library refuses a higher one.
     try:
         with callbacks.interruptible():
             info = call_for_backup_info(callbacks.lib.backup_machine, source, path_bytes(path))
@@ -56,6 +57,7 @@ def backup_machine(
         if callbacks.abort_error is None and not callbacks.interrupted:
             raise error from (callbacks.raised[-1][1] if callbacks.raised else None)
     finally:
+        running.is_import, running.host_level = False, LEVEL_MAX
         machine_threads.discard(threading.get_ident())
     if callbacks.abort_error is not None:
         raise callbacks.abort_error

@@ -13,8 +13,9 @@ from . import _abi, _abi_testing, _lifecycle
 from ._blocking import as_bytes, forbid_on_machine_thread, machine_threads
 from ._callbacks import Callbacks
 from ._check_threads import Generate, check_threads
-from ._machine import Layer, StateMachine, declaration, make_machine, pull_flags
+from ._machine import StateMachine, declaration, make_machine, pull_flags
 from ._report import CheckFailed, Report, decode_report, translate_option_names
+from ._running import running
 from ._status import Status
 
 Examples = Union[Callable[[random.Random], bytes], Sequence[bytes]]
@@ -52,8 +53,6 @@ class _CheckRun(Callbacks):
                 raise TypeError(f"this {type(fresh).__name__} and an earlier state machine from the same factory have different versions or schemas")
             if pull_flags(fresh) != flags:
                 raise TypeError(f"this {type(fresh).__name__} and an earlier state machine from the same factory have different optional methods")
-            if isinstance(fresh, Layer):
-                fresh._pinned_hash = True
             machine[0] = self.add(fresh)
 
         if self._reopen is None:
@@ -120,10 +119,12 @@ def run_checks(
         check.add_program("previous", previous)
     lib, thread = _abi.library(), threading.get_ident()
     machine_threads.add(thread)
+    running.pins_hash = True
     try:
         with check.interruptible():
             status, pointer = _abi_testing.run_check(getattr(lib, function), check.vtables, check.factories, settings)
     finally:
+        running.pins_hash = False
         machine_threads.discard(thread)
     if check.abort_error is not None:
         _abi.take_text(pointer)

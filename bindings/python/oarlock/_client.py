@@ -78,7 +78,7 @@ class Client(AdminCaller):
 
     ``outstanding_max`` (default: 4096) limits the queries in flight, and separately the proposals; further calls wait.
     Unless the client is sessionless, the limit for proposals is rounded up to a multiple of 256, is at most 4096, and
-    is 256 until the group is finalized.
+    is 256 while the group is at level 0 of oarlock's rules.
 
     With TLS, the client needs a certificate: set ``config["tls.certificate"]`` and ``config["tls.key"]``. If you renew
     these files, the client uses the new ones for its next connection.

@@ -16,16 +16,16 @@ class UpgradeAction(enum.IntEnum):
     SHOW = 0
     """Changes nothing."""
     FINALIZE = 1
-    """Lets a cluster that oarlock 0.2.0 or 0.1.0 has created use versions and schemas. Afterwards, no server can go
-    back to those releases. Every member must be reachable and upgraded."""
+    """Raises a group from level 0 to level 1 of oarlock's rules, where it uses versions and schemas. Only a held group
+    needs this: any other rises by itself."""
     FINALIZE_HELD = 2
     """FINALIZE and HOLD in one step."""
     HOLD = 3
-    """Stops the activation of new versions and schemas, so that servers can go back to the previous program."""
+    """Keeps the level, and stops the activation of new versions and schemas, so that servers can go back to the previous program."""
     RELEASE = 4
     """Ends a hold."""
     LEVEL_2 = 6
-    """Finalizes, and raises the level of rules to 2. Afterwards, no server can go back to oarlock 0.3.0."""
+    """Like FINALIZE, but to level 2."""
 
 
 class UpgradeBlocker(NamedTuple):
@@ -57,7 +57,7 @@ class UpgradeStatus(_UpgradeItems):
     level_max: int = 0
     """The highest level that the leader implements."""
     level_due: int = 0
-    """A higher level to which the group can rise, or 0."""
+    """A higher level to which the group will rise unless it is held, or 0."""
 
 
 class ReplicaCheck(NamedTuple):

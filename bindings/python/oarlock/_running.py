@@ -8,15 +8,13 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, NamedTuple, Optional
 
-from ._blocking import on_machine_thread
-
-LEVEL_MAX = 2  # The highest level of rules that this package implements (design/upgrades.md#levels).
+from ._levels import LEVEL_MAX, LevelRules, wrapped_rules
 
 
 class Group(NamedTuple):
     """The rules of a group."""
 
-    level: int
+    rules: LevelRules
     versions: Mapping[tuple[str, str], int] = {}  # The active version for each kind and name of a method.
 
 
@@ -28,6 +26,10 @@ class _Running(threading.local):
     group: Optional[Group] = None
     entered: tuple[tuple[int, str, str], ...] = ()  # The object's id, the kind and the name of each running method that has versions.
     mismatch: Optional[Exception] = None  # The error of an inner call whose active version this program lacks.
+    # These three are for the classes inside an application's own state machine.
+    host_level = LEVEL_MAX  # The level of the group for which this thread works.
+    is_import = False  # The state machine is being written to a new backup.
+    pins_hash = False  # The state machine is being checked, and tests pin Report.final.
 
     def end_method(self) -> None:
         """Raises ``mismatch`` even if the method has caught it, because other replicas have executed that call."""
@@ -37,11 +39,9 @@ class _Running(threading.local):
             raise error
 
     @property
-    def level(self) -> int:
-        """The level of rules for this thread. Any state machine but a Replica learns no level, so it keeps level 1."""
-        if self.group is not None:
-            return self.group.level
-        return 1 if on_machine_thread() else LEVEL_MAX
+    def rules(self) -> LevelRules:
+        """The rules for the code that this thread executes."""
+        return wrapped_rules(self.host_level) if self.group is None else self.group.rules
 
 
 running = _Running()

@@ -39,6 +39,7 @@ from ._machine import (
     announce_schema,
     applies_singly,
 )
+from ._running import running
 from ._status import Status
 from ._topics import NotYet, collecting
 
@@ -381,12 +382,14 @@ class Worker(threading.Thread):
     def _work_loop(self, marked: set[bytes]) -> None:
         lib, work = _abi.library(), _abi.Work()
         work_next, work_done, pointer, server, kinds = lib.work_next, lib.work_done, _abi.byref(work), self._server, self._kinds
+        local = running.__dict__
         while True:
             status = work_next(server, kinds, _abi.FOREVER, pointer)
             if status == Status.ERR_TIMEOUT:
                 continue
             if status != Status.OK or work.kind == _abi.WORK_CLOSED:
                 return
+            local["host_level"] = work.level
             status, data = self._execute(work, marked)
             if work_done(server, work.id, status, data, len(data)) == Status.ERR_ARGUMENT:
                 # The library rejected the response, which is a bug in this package. The work item is still open, so

@@ -120,7 +120,7 @@ class Dict(_Holds[_V], MutableMapping[str, _V]):
         """Sets ``key`` to ``value`` if its current value equals ``expected``, and returns True if it was set. A missing
         key is treated as having the value None, and a tuple equals a list with the same items."""
         current = self.entries.get(key)
-        same: bool = current == expected or (running.level >= 2 and equal_as_sent(current, expected))
+        same: bool = current == expected or (not running.rules.has_simple_collections and equal_as_sent(current, expected))
         if same:
             self.entries[key] = value
         return same
@@ -150,7 +150,7 @@ class Dict(_Holds[_V], MutableMapping[str, _V]):
     @query
     def copy(self) -> dict[str, _V]:
         """Returns a dict with all keys and values."""
-        return self.entries.copy() if running.level >= 2 else self.entries
+        return self.entries if running.rules.has_simple_collections else self.entries.copy()
 
     @query
     def _list_keys(self) -> list[str]:
@@ -659,7 +659,7 @@ class Lock:
 
     A slow owner may not notice that its lock has expired. To guard against this, pass the fencing token returned by
     ``acquire`` to the protected resource. The resource must reject any token lower than one it has already seen.
-    In a finalized group, tokens keep increasing after a rollback or a restore from a backup.
+    Tokens keep increasing after a rollback or a restore from a backup.
     """
 
     # Each value holds the owner, the expiry time and the fencing token.

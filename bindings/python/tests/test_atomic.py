@@ -154,7 +154,7 @@ def test_the_schema_decides_and_not_the_program(was_atomic: bool) -> None:
 
 def test_an_atomic_program_admits_no_command_before_the_first_schema() -> None:
     announce(replica := oarlock.Replica(tally(atomic=True)), None, 0)
-    pytest.raises(oarlock.RejectedError, replica.admit, pack({"Method": "add", "Args": {"Count": 1}})).match("is atomic.*upgrade finalize")
+    pytest.raises(oarlock.RejectedError, replica.admit, pack({"Method": "add", "Args": {"Count": 1}})).match("is atomic.*upgrade status")
 
 
 def test_only_the_plain_objects_of_an_atomic_subclass_are_undone() -> None:

@@ -267,7 +267,7 @@ def test_new_methods_work_at_level_0_or_name_the_way_out():
     with OneReplica(Dict, "legacy").connect() as words:
         words.update([("a", 1)], b=2)
         assert list(words) == ["a", "b"] and list(words.items()) == [("a", 1), ("b", 2)]
-        with pytest.raises(AttributeError, match="popitem is not active.*oarlock upgrade finalize"):
+        with pytest.raises(AttributeError, match="popitem is not active.*oarlock upgrade status"):
             words.popitem()
     with OneReplica(Set, "legacy").connect() as names:
         names.add("a")

@@ -30,12 +30,14 @@ def in_order(members: Iterable[str]) -> list[str]:
 
 def sorted_if_set(members: Any) -> Any:
     """Replaces a built-in set, whose order differs between servers, with a sorted one."""
-    return dict.fromkeys(in_order(members)).keys() if type(members) in (set, frozenset) and running.level >= 2 else members
+    if type(members) in (set, frozenset) and not running.rules.has_simple_collections:
+        return dict.fromkeys(in_order(members)).keys()
+    return members
 
 
 def require_sendable(item: Any) -> None:
     """Raises TypeError if an item of a queue could not reach its caller."""
-    if running.level >= 2:
+    if not running.rules.has_simple_collections:
         try:
             pack(encoder(ANY)(item), -2)
         except (TypeError, ValueError) as error:

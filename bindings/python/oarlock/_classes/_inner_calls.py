@@ -88,7 +88,7 @@ def _dispatcher(function: Callable[..., Any], key: _Key, version: int, inherited
     @functools.wraps(function)
     def dispatch(self: Any, /, *arguments: Any, **named: Any) -> Any:
         outer = running.entered
-        if running.level < 2 or (id(self), kind, name) in outer:  # A new version may call the one that it replaces.
+        if running.rules.calls_named_version or (id(self), kind, name) in outer:  # A new version may call the one that it replaces.
             return function(self, *arguments, **named)
         if (active := _active_version(self, kind, name)) in inherited:
             return function(self, *arguments, **named)

@@ -1,4 +1,4 @@
-"""The state of a replicated class at levels 0 and 1. The results of old log entries depend on every detail."""
+"""The code behind those rules in ``_levels`` that need more than a line. The results of old log entries depend on every detail."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
+from .._levels import RULES
 from .._running import Group, following
 from .._tables._declarations import require_declared_tables
 from .._values import _state_hash
@@ -27,7 +28,7 @@ def initial_state(root: Type, observe: Callable[[Any], None] = lambda constructe
         return t if t.container is None else dataclasses.replace(t, cls=t.container, form=Form(t.container, copy.copy, copy.copy, None))
 
     root = root.map(keep_container)
-    with following(Group(0)):
+    with following(Group(RULES[0])):
         constructed = root.cls()
         require_declared_tables(root, constructed)
         plain = encoder(root)(constructed)

@@ -3,6 +3,9 @@
     [2, [STATE, SHARED], TIME]      in a finalized group; the module _state describes STATE and SHARED
     [STATE, ACTIVE, HAS, TIME]      before that; oarlock 0.2.0 reads and writes this format
 
+From level 3, a class inside an application's own state machine writes LEVEL_MARK and one byte with its level before all
+else, also before its tables. Neither MessagePack nor a snapshot with tables can begin with that mark.
+
 From level 2, SHARED can have the key -1. It maps the names of subclasses to those of their own fields and attributes.
 
 The older format has only values of the declared types. If it would change the state, the map ACTIVE begins with a
@@ -13,8 +16,9 @@ cannot hold at all gets the newer one.
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple, Optional
+from typing import Any, BinaryIO, NamedTuple, Optional
 
+from .._levels import LEVEL_MAX, LEVEL_RELOAD
 from .._msgpack import Reader, pack, pack_header, unpack
 from .._values._codecs import encoder
 from .._values._generated_reader import unpack_state
@@ -23,6 +27,7 @@ from .._values._types import Type
 from ._replicated import Model
 
 FORMAT = 2
+LEVEL_MARK = b"\xc1L"
 _SUBCLASSES = -1
 _ENCODING_ERRORS = (TypeError, ValueError, AttributeError, OverflowError, RecursionError)
 
@@ -40,6 +45,24 @@ class Snapshot(NamedTuple):
     def subclasses(self) -> dict[str, list[str]]:
         """The ``own_names`` of the program that has written the snapshot."""
         return dict(self.written.shared.get(_SUBCLASSES, {}))
+
+
+def encode_level(level: int) -> bytes:
+    """Returns the start of the snapshot of a wrapped class."""
+    return LEVEL_MARK + bytes([level]) if level >= LEVEL_RELOAD else b""
+
+
+def read_level(reader: BinaryIO) -> tuple[Optional[int], bytes]:
+    """Returns the level that a snapshot records, if any, and the bytes that were read beyond it."""
+    start = reader.read(len(LEVEL_MARK))
+    if start != LEVEL_MARK:
+        return None, start
+    level = int.from_bytes(reader.read(1), "big")
+    if level < LEVEL_RELOAD:
+        raise ValueError("the level in the snapshot is damaged")
+    if level > LEVEL_MAX:
+        raise ValueError(f"the snapshot needs level {level} of oarlock's rules, but this package implements only level {LEVEL_MAX}: upgrade oarlock")
+    return level, b""
 
 
 def encode_snapshot(written: Written, time: int, subclasses: dict[str, list[str]]) -> bytes:
@@ -77,7 +100,7 @@ def require_legacy_types(model: Model, state: Any, written: Optional[Written]) -
 
 
 def _unstorable(model: Model, state: Any, written: Optional[Written], error: Exception) -> Unstorable:
-    advice = "replace the value" if written is None else "replace the value, or run `oarlock upgrade finalize`"
+    advice = "replace the value" if written is None else "replace the value, or let the group leave level 0 (see `oarlock upgrade status`)"
     return Unstorable(f"{_find_culprit(model.state, state)} cannot be stored in a snapshot ({error}): {advice}")
 
 

@@ -1,22 +1,30 @@
-"""Converts a replica's state under the active rules, and reports what a snapshot would lose."""
+"""Writes and reads a replica's state under the active rules, and reports what a snapshot would lose."""
 
 from __future__ import annotations
 
 import contextlib
+import dataclasses
+import functools
 import logging
-from collections.abc import Container
+from collections.abc import Callable, Container, Iterator
 from typing import Any, Optional
 
-from .._running import Group
+from .._running import Group, following
+from .._tables._table_set import TableSet
 from .._values import _state
+from .._values._dropped_data import DroppedData
 from .._values._empty_fields import PostponedWarnings
 from .._values._factories import Factories
+from .._values._generated_reader import GeneratedReader
 from .._values._generated_writer import GeneratedWriter
 from .._values._hints import FIELD_DISCARDS, local_advice
 from .._values._objects import attributes_of, settings_of
 from .._values._schema import STRICT_ITEM, Schema
+from .._values._state_reader import Reader
 from .._values._types import SCALARS, Type
 from ._inactive import InactiveWrites
+from ._next_schema import NextSchema
+from ._reload import Reload
 from ._replicated import Model
 from ._snapshots import decode_snapshot, encode_snapshot, require_legacy_types
 
@@ -32,6 +40,10 @@ class StateHolder:
     state: Any
     active: dict[str, int]
     has: dict[int, dict[str, int]]
+    _created: Any
+    _readable: Any
+    _tables: TableSet
+    _next: NextSchema
     _group: Group
     _schema: Optional[Schema]
     _root: Type
@@ -51,18 +63,18 @@ class StateHolder:
     @property
     def _generates(self) -> bool:
         """Whether generated code handles the state."""
-        return self._group.level >= 2
+        return not self._group.rules.has_simple_snapshots
 
     def _writer(self, fields: Type, copying: bool = False, general: bool = False) -> _state.Writer:
-        level, initial = self._group.level, self._initial
-        if level >= 2 and self._schema is not None and STRICT_ITEM in self._schema.items:
+        rules, initial = self._group.rules, self._initial
+        if not rules.has_simple_snapshots and self._schema is not None and STRICT_ITEM in self._schema.items:
             initial = dict.fromkeys(initial, b"")  # No attribute counts as unchanged.
         kind = GeneratedWriter if self._generates and not general else _state.Writer
-        return kind(fields, initial, level, self._factories, copying)
+        return kind(fields, initial, rules, self._factories, copying)
 
     def _scanner(self, fields: Type) -> _state.Writer:
         """Returns a Writer that only finds whether this program could store the state with other types."""
-        writer = GeneratedWriter(fields, self._initial, self._group.level, self.model.initial.factories)
+        writer = GeneratedWriter(fields, self._initial, self._group.rules, self.model.initial.factories)
         writer.scans = True
         return writer
 
@@ -120,8 +132,7 @@ class StateHolder:
             )
         written = converter.write(self.state)
         self.model.loose_warnings.check(converter.loose_classes)
-        objects = ((t, instance, self._initial_values.get(t.path, {})) for t, instance in converter.partly_active)
-        self._inactive_writes.find(self._root, objects, self._initial)
+        self._find_inactive_writes(converter)
         unchanged = {name for name, value in settings_of(self.state).items() if value == self._settings.get(name)}
         lost = [
             f"a snapshot cannot store {where}, so a restore resets it: keep its data in a field. {local_advice(name)}"
@@ -131,14 +142,94 @@ class StateHolder:
         if lost and self.model.options.strict:
             raise _state.Unstorable(lost[0])
         # A new group captures its empty state at level 0, which can store less. A reset loses nothing of that state.
-        self._report("state", [] if self._group.level == 0 and self._untouched else lost)
+        self._report("state", [] if self._group.rules.has_legacy_snapshots and self._untouched else lost)
         return written
+
+    def _find_inactive_writes(self, converter: _state.Writer) -> None:
+        objects = ((t, instance, self._initial_values.get(t.path, {})) for t, instance in converter.partly_active)
+        self._inactive_writes.find(self._root, objects, self._initial)
 
     def _require_storable(self, omitted: Container[int] = ()) -> _state.Writer:
         written, converter = self._write_state(scans=True, omitted=omitted)
         if self._schema is None and (written is None or (converter.tagged and (self.active or self.has))):
             require_legacy_types(self.model, self.state, written)
         return converter
+
+    def _reader(self, root: Type, initial: Any, active: Optional[Type], legacy: bool = False) -> Reader:
+        """``active`` is what ``decode_snapshot`` was given."""
+        root = self._tables.with_tables(root)
+        if active is None or legacy:
+            return Reader(root, initial, self._group.rules, self._factories, legacy)
+        return GeneratedReader(root, initial, self._group.rules, self._factories, active)
+
+    def _set_state(
+        self, root: Type, written: _state.Written, active: Optional[Type], legacy: bool = False, dropped: Optional[DroppedData] = None
+    ) -> dict[str, set[str]]:
+        """Replaces the state. Returns the names that were stored for each subclass."""
+        initial = self.model.initial.create(self._group.rules)
+        fingerprints, reader = _state.fingerprints(self.model.state, initial), self._reader(root, initial, active, legacy)
+        reader.dropped = dropped
+        self._take_state(self._read_state(reader, written), fingerprints)
+        self._report("restore", sorted({*self._problems.get("restore", []), *reader.undeclared_renames()}))
+        self._next.check_attributes(reader.attribute_counts)
+        self._next.check_annotations(self.state)
+        return reader.subclass_names
+
+    def _read_state(self, reader: Reader, written: _state.Written) -> Any:
+        with following(self._group):
+            state = self._empty_fields.restore(lambda: reader.read(written))
+        if self._group.rules.shares_constants or not reader.has_used_defaults():
+            return state
+        return self.model.initial.without_constants(state, self._group.rules, self._tables.with_tables(self.model.state))
+
+    def _take_state(self, state: Any, fingerprints: dict[str, bytes]) -> None:
+        self._tables.bind(state)
+        self.state = self._created = state
+        self._settings = settings_of(state)
+        self._initial, self._untouched, self._readable = fingerprints, False, None
+
+    def _reload(self, switch_rules: Callable[[], None]) -> None:
+        """Writes the fields as a snapshot would, switches the rules, and reads the fields back. If that fails, the state stays
+        as it is: the cause is usually the same on all replicas, so an exception would stop the group for good."""
+        self._tables.adopt(self.state)
+        saved = None
+        with self._logging_failed_reload():
+            saved = self._write_for_reload()
+        switch_rules()
+        if saved is not None:
+            with self._logging_failed_reload():
+                self._read_for_reload(*saved)
+
+    @contextlib.contextmanager
+    def _logging_failed_reload(self) -> Iterator[None]:
+        try:
+            yield
+        except Exception:
+            text = "%s keeps its objects at level 3, because a restore of its state would fail or lose data: correct the cause below"
+            log.warning(text, self.model.kind.__name__, exc_info=True)
+
+    def _write_for_reload(self) -> tuple[bytes, set[str]]:
+        """Returns a snapshot of the fields, and the names of the attributes that it cannot store."""
+        own, fields = attributes_of(self.state), self._fields
+        # The program may have attached a callback on just this server, which must still reload like the others.
+        added = own.keys() - fields.keys.keys() - fields.local - fields.inactive - self._initial.keys()
+        attached = {name for name in added if not self._writer(fields, general=True).fingerprint(own[name])}
+        attached = {name for name in attached if not isinstance(getattr(fields.cls, name, None), functools.cached_property)}
+        writer = self._writer(dataclasses.replace(fields, local=fields.local | attached) if attached else fields)
+        written = writer.write(self.state)
+        self._find_inactive_writes(writer)
+        return encode_snapshot(written, 0, {}), attached | {where.rpartition(".")[2] for where in writer.recreated}
+
+    def _read_for_reload(self, data: bytes, unstored: set[str]) -> None:
+        rules, active = self._group.rules, self._fields if self._generates else None
+        initial = self.model.initial.create(rules)
+        fingerprints = _state.fingerprints(self.model.state, initial)
+
+        def read() -> Any:
+            return self._read_state(self._reader(self._root, initial, active), decode_snapshot(data, active).written)
+
+        self._take_state(Reload(self._root, rules, self.state, unstored, self).run(read, initial), fingerprints)
+        self._inactive_writes.discard()
 
     def _report(self, step: str, problems: list[str]) -> None:
         self._problems[step] = problems

@@ -16,9 +16,10 @@ class Capture(NamedTuple):
     """A snapshot that any thread can write. Each section is a list of pieces, whose bounds do not change the bytes."""
 
     sections: list[list[bytes]]
+    prefix: bytes = b""
 
     def write(self, writer: BinaryIO) -> None:
-        writer.write(MAGIC)
+        writer.write(self.prefix + MAGIC)
         for pieces in self.sections:
             for frame in _frames(pieces):
                 writer.write(_FRAME_HEAD.pack(len(frame), zlib.crc32(frame)) + frame)

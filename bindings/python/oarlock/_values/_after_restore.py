@@ -65,12 +65,12 @@ def rebuild_state(root: Type, state: Any) -> None:
     declared = {t.cls: t for t in root.walk() if t.has_fields}
     names: dict[type, list[str]] = {}
     seen = {id(state): state}  # It holds the values, so that their ids are not reused.
-    path = [(state, iter(_stored_in(state, declared)))]
+    path = [(state, iter(stored_in(state, declared)))]
     while path:
         for item in path[-1][1]:
             if type(item) not in SCALARS and id(item) not in seen:
                 seen[id(item)] = item
-                path.append((item, iter(_stored_in(item, declared))))
+                path.append((item, iter(stored_in(item, declared))))
                 break
         else:
             value, _ = path.pop()
@@ -79,7 +79,8 @@ def rebuild_state(root: Type, state: Any) -> None:
             rebuilt(value, names[type(value)])
 
 
-def _stored_in(value: Any, declared: dict[type, Type]) -> Iterable[Any]:
+def stored_in(value: Any, declared: dict[type, Type]) -> Iterable[Any]:
+    """Returns the values directly inside one, without its local attributes."""
     if isinstance(value, dict):
         return [*value, *value.values()]
     if isinstance(value, (list, tuple, set, frozenset, collections.deque)):

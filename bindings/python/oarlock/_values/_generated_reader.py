@@ -11,6 +11,7 @@ import struct
 from typing import Any, Optional
 
 from .. import _msgpack
+from .._levels import LevelRules
 from .._msgpack import Tagged, pack, pack_header
 from ._codecs import initial_value
 from ._factories import Factories
@@ -241,8 +242,8 @@ class GeneratedReader(Reader):
 
     _shortcuts = frozenset((tuple, _Reference, list, dict))
 
-    def __init__(self, root: Type, initial: Any, level: int, factories: Factories, active: Type) -> None:
-        super().__init__(root, initial, level, factories)
+    def __init__(self, root: Type, initial: Any, rules: LevelRules, factories: Factories, active: Type) -> None:
+        super().__init__(root, initial, rules, factories)
         self._active = {t.path: t for t in active.walk() if is_class(t) and t.path in self._paths}
         self.builders = {path: _class_builder(self._paths[path], tuple(t.keys)) for path, t in self._active.items()}
 

@@ -154,7 +154,7 @@ def _tagged_writer(root: Type, cls: type) -> tuple[bytearray, Any]:
 
 
 class GeneratedWriter(Writer):
-    """A Writer for level 2 whose result is only for ``pack``, because its bytearrays are packed already.
+    """A Writer, from level 2 on, whose result is only for ``pack``, because its bytearrays are packed already.
     ``partly_active`` may lack the objects whose inactive fields have their defaults. Only a scan lists all ``attributes``."""
 
     scans = False  # Only what the Writer finds matters, and its result is no snapshot.

@@ -12,6 +12,7 @@ import enum
 import itertools
 from typing import Any, Optional
 
+from .._levels import LevelRules
 from .._msgpack import Tagged
 from ._after_restore import rebuild_state
 from ._codecs import Rules, adopt_extra, decoder, form_decoder, initial_value, new_container, split_variant, type_mismatch
@@ -34,8 +35,8 @@ class Reader:
 
     _shortcuts: frozenset[type] = frozenset()  # The classes of the plain values that ``_shortcut`` gets.
 
-    def __init__(self, root: Type, initial: Any, level: int, factories: Factories, legacy: bool = False) -> None:
-        self._root, self._initial, self._level, self._factories, self._legacy = root, initial, level, factories, legacy
+    def __init__(self, root: Type, initial: Any, rules: LevelRules, factories: Factories, legacy: bool = False) -> None:
+        self._root, self._initial, self._rules, self._factories, self._legacy = root, initial, rules, factories, legacy
         self._subclasses = Subclasses(classes_in(root))
         self.subclass_names: dict[str, set[str]] = collections.defaultdict(set)  # The stored fields and attributes.
         self._where = root.where  # The field that is being read.
@@ -92,7 +93,7 @@ class Reader:
             return self._tagged(t, plain[0], plain[1:], initial, number)
         if cls in SCALARS:
             # A newer program that makes a type Optional writes None without a tag, even before its activation.
-            if cls is t.cls or t.kind == "any" or (plain is None and (t.optional or (self._level >= 2 and not self._legacy))):
+            if cls is t.cls or t.kind == "any" or (plain is None and (t.optional or not (self._rules.refuses_corrected_fields or self._legacy))):
                 return plain
             if cls is int and t.cls is float:
                 return float(plain)
@@ -243,7 +244,7 @@ class Reader:
                 contents = list(itertools.chain.from_iterable(contents.items()))
             instance = self._container(t, cls, base, contents[1:] if type(contents) is Tagged else contents, number)
         elif self._subclasses.describes(cls):
-            if self._level >= 2 or self._subclasses[cls].layout:
+            if not self._rules.has_simple_snapshots or self._subclasses[cls].layout:
                 return self._undeclared(self._subclasses[cls], dict(items[2]), number)
             instance = self._keep(object.__new__(cls), number)
         else:

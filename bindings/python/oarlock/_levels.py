@@ -1,0 +1,50 @@
+"""What each level of rules does differently from today's (design/levels.md#python).
+
+A released level never changes, because old logs replay under it. To change a result, a hash or a snapshot, add a rule
+here that is true only below the new level, and keep the old code behind it.
+"""
+
+from __future__ import annotations
+
+LEVEL_MAX = 3  # The highest level that this package implements.
+LEVEL_RELOAD = 3  # A state is reloaded when it rises to this level. A wrapped class goes there straight from level 1.
+
+
+class LevelRules:
+    """The rules of one level. At the highest level, all of them are false."""
+
+    def __init__(self, level: int) -> None:
+        self.level = level
+
+        # A snapshot has only the values of declared types, unless it adds the exact state under a second key.
+        self.has_legacy_snapshots = level < 1
+
+        # The initial state is encoded and decoded once, and every restore replaces it.
+        self.converts_initial_state = level < 2
+        # A field that a restore fills from its default may refer to a mutable constant of the program.
+        self.shares_constants = level < 2
+        # The options ``dropped`` and ``renamed`` concern only fields, and no respelled attribute is recognized.
+        self.ignores_edited_attributes = level < 2
+        # A field keeps its type, because the initial state depends on that. Nothing tries the types of the next schema.
+        self.refuses_corrected_fields = level < 2
+        # An inner call such as self.add() runs the version that it names, and not the active one.
+        self.calls_named_version = level < 2
+        # The hash visits a shared value at each reference, and attributes have no hash.
+        self.hashes_each_reference = level < 2
+        # A snapshot lacks the names of zones, the factories of defaultdicts and the layout of subclasses. It copies long
+        # strings and tuples, and ignores ``strict``. There is no generated code for it.
+        self.has_simple_snapshots = level < 2
+        # The keys that a query inserts into a defaultdict stay, unless that is a field.
+        self.keeps_keys_of_queries = level < 2
+        # A collection takes the order of a set, tells tuples from lists, returns its own dict as the copy, and loses an
+        # item that cannot be sent.
+        self.has_simple_collections = level < 2
+
+
+RULES = tuple(LevelRules(level) for level in range(LEVEL_MAX + 1))
+NEWEST = RULES[LEVEL_MAX]
+
+
+def wrapped_rules(group_level: int) -> LevelRules:
+    """Returns the rules inside an application's own state machine, which learned no level before level 3."""
+    return RULES[group_level if group_level >= LEVEL_RELOAD else 1]
