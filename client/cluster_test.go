@@ -100,7 +100,7 @@ type testCluster struct {
 	servers []*testServer
 	serving sync.WaitGroup
 
-	manualFinalize       bool
+	keepsLevel           bool
 	privateDefaultGroups bool // each server is the only member of its own group 1
 }
 
@@ -164,7 +164,7 @@ func (h *testCluster) start(r *testServer) {
 			Cluster: identity.Cluster, Server: r.id, Store: identity.Store, Run: raft.RunID(uint64(r.id)<<32 + r.runs),
 		}),
 		Group: server.GroupOptions{
-			ID: raft.DefaultGroup, StateMachine: r.machine, Founders: initialMembers, ManualFinalize: h.manualFinalize,
+			ID: raft.DefaultGroup, StateMachine: r.machine, Founders: initialMembers, InternalKeepsLevel: h.keepsLevel,
 			Limits: raft.GroupLimits{SessionExpiryNanos: int64(time.Minute), ResultBytesMax: largeResultBytes},
 		},
 	})

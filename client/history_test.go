@@ -43,7 +43,7 @@ func TestNoClientIsMisledAfterTheDisksGoBackToAnImage(t *testing.T) {
 	seed := testcluster.Seed(t)
 	for run := range uint64(8) {
 		withCluster(t, func(_ *testing.T, h *testCluster) { runDiskImages(h, rand.New(rand.NewPCG(seed, run))) },
-			func(h *testCluster) { h.manualFinalize = run%2 == 0 })
+			func(h *testCluster) { h.keepsLevel = run%2 == 0 })
 	}
 }
 
@@ -110,6 +110,6 @@ func TestOnlyAFinalizedGroupDrawsSessionIDs(t *testing.T) {
 			require.Equal(t, manual, first < wire.SessionIDMin)
 			require.True(t, manual || first != second)
 			require.Less(t, second, uint64(1<<53))
-		}, func(h *testCluster) { h.manualFinalize = manual })
+		}, func(h *testCluster) { h.keepsLevel = manual })
 	}
 }

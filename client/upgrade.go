@@ -19,21 +19,21 @@ type (
 	UpgradeChange = wire.UpgradeChange
 )
 
-// The actions of Upgrade. docs/reference/upgrade-notes.md describes the procedures.
+// The actions of Upgrade. docs/operate/upgrades.md describes the procedures.
 const (
 	// UpgradeShow changes nothing, and needs only the right to read.
 	UpgradeShow = wire.UpgradeShow
-	// UpgradeFinalize lets the group use application versions, schemas and all other features that oarlock 0.2.0 lacks.
-	// Afterwards, no member can go back to 0.2.0 or 0.1.0. Every member must be reachable and upgraded.
-	UpgradeFinalize = wire.UpgradeFinalize
-	// UpgradeFinalizeHeld is UpgradeFinalize and UpgradeHold in one step.
-	UpgradeFinalizeHeld = wire.UpgradeFinalizeHeld
-	// UpgradeHold stops the activation of new versions and schemas. The group must be finalized.
+	// UpgradeHold stops the activation of new versions and schemas, and keeps the level of oarlock's rules. Servers can then
+	// go back to the previous program.
 	UpgradeHold = wire.UpgradeHold
 	// UpgradeRelease undoes UpgradeHold.
 	UpgradeRelease = wire.UpgradeRelease
-	// UpgradeLevel2 finalizes if necessary, and raises the level of oarlock's rules to 2. Afterwards, no server can go back
-	// to oarlock 0.3.0. A hold stays.
+	// UpgradeFinalize raises a group from level 0 to level 1, even if it is held. Every member must be reachable. A group that
+	// is not held rises by itself.
+	UpgradeFinalize = wire.UpgradeFinalize
+	// UpgradeFinalizeHeld is UpgradeFinalize and UpgradeHold in one step.
+	UpgradeFinalizeHeld = wire.UpgradeFinalizeHeld
+	// UpgradeLevel2 is like UpgradeFinalize, but raises a group to level 2.
 	UpgradeLevel2 = wire.UpgradeLevel2
 )
 

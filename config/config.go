@@ -42,7 +42,6 @@ type Config struct {
 	Sizes     Sizes
 	TLS       TLS
 	Rights    Rights
-	Upgrade   Upgrade
 	Checks    Checks
 	Archive   Archive
 	KV        KV
@@ -54,6 +53,10 @@ type Config struct {
 	lines  map[string]int // The line on which each key is set; 0 if it was set with Set.
 	// copied has the values that `oarlock join` has copied. Encode marks a setting only while it has that value.
 	copied map[string]string
+	// keepsLevel is server.GroupOptions.InternalKeepsLevel.
+	keepsLevel bool
+	// isOnVolume is true for the file that a pod writes for itself.
+	isOnVolume bool
 
 	pod      podState
 	profiles map[raft.ServerID]Profile // The members' names and tags. Neither the map nor the tags are modified in place.
@@ -132,12 +135,6 @@ type Snapshots struct {
 	// KeepBytes is how many bytes of log to keep even though the latest snapshot covers them. Lagging or restarting
 	// followers can catch up from these entries.
 	KeepBytes int64
-}
-
-// Upgrade corresponds to the [upgrade] table.
-type Upgrade struct {
-	// ManualFinalize keeps a new cluster readable by oarlock 0.2.0 until an operator finalizes it.
-	ManualFinalize bool
 }
 
 // Checks controls the state checks. It corresponds to the [checks] table.

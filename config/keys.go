@@ -44,6 +44,7 @@ type setting struct {
 	kind        Kind
 	doc         string
 	allowsZero  bool // Whether a number may be 0.
+	hidden      bool // The key is only for oarlock's own tests.
 	field       func(*Config) any
 	memberField func(*Member) any
 }
@@ -77,7 +78,7 @@ var settings = []setting{
 
 	{name: "checks.interval", kind: Duration, allowsZero: true, doc: "Time between two state checks, which compare the replicas while commands arrive. The servers wait longer if hashing the state would take over 1% of the time. `\"0s\"` turns the automatic checks off; `oarlock verify` still works. Set the same value on all servers.", field: func(c *Config) any { return &c.Checks.Interval }},
 
-	{name: "upgrade.manual_finalize", kind: Flag, doc: "If `true`, a new cluster [stays readable by older releases](upgrade-notes.md#finalize-the-upgrade).", field: func(c *Config) any { return &c.Upgrade.ManualFinalize }},
+	{name: "testing.keep_level", kind: Flag, hidden: true, field: func(c *Config) any { return &c.keepsLevel }},
 
 	{name: "metrics.listen", kind: Text, doc: "Address for [metrics, health checks and the status page](../operate/monitoring.md). Specify either a port, which is then reachable only from this machine, or a full address such as `\"0.0.0.0:7190\"`. If empty, no port is opened. `{id}` is replaced with the member id.", field: func(c *Config) any { return &c.Metrics.Listen }},
 	{name: "metrics.profiles", kind: Flag, doc: "Serves Go profiles at `/debug/pprof/` on the monitoring port.", field: func(c *Config) any { return &c.Metrics.Profiles }},
@@ -157,6 +158,9 @@ func Keys() []Key {
 	keys := make([]Key, 0, len(settings))
 	defaults := Default()
 	for _, s := range settings {
+		if s.hidden {
+			continue
+		}
 		key := Key{Name: s.name, Kind: s.kind, Doc: s.doc}
 		switch {
 		case s.memberField != nil:
@@ -172,7 +176,9 @@ func Keys() []Key {
 func keyNames() []string {
 	names := make([]string, 0, len(settings))
 	for _, s := range settings {
-		names = append(names, s.name)
+		if !s.hidden {
+			names = append(names, s.name)
+		}
 	}
 	return names
 }
@@ -193,6 +199,9 @@ func (c *Config) Set(key, value string) error {
 
 // set implements Set. It returns an error message, or "" on success.
 func (c *Config) set(key, value string) (wrong string) {
+	if key == manualFinalize {
+		return refuseManualFinalize(value)
+	}
 	if k, ok := parseProfileKey(key); ok {
 		return c.setProfile(k, value)
 	}

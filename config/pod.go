@@ -160,7 +160,7 @@ func (c *Config) withOthers(members []raft.Member) []Member {
 // readSavedFile reads the volume's cluster file. It returns nil if the file is missing or damaged.
 func (c *Config) readSavedFile() (saved *Config, unreadable, err error) {
 	saved = Default()
-	saved.path = c.volume().ClusterFile()
+	saved.path, saved.isOnVolume = c.volume().ClusterFile(), true
 	content, err := readFile(saved.path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):

@@ -68,9 +68,14 @@ func (c *Config) readWith(content []byte, set keySetter) error {
 	}
 	var wrong []error
 	for _, p := range top {
-		text := "write each member as [[member]], in double brackets"
-		if p.key != "member" && !strings.HasPrefix(p.key, "member.") {
+		var text string
+		switch {
+		case p.key == "member" || strings.HasPrefix(p.key, "member."):
+			text = "write each member as [[member]], in double brackets"
+		case p.key != manualFinalize:
 			text = set(p.key, p)
+		case !c.wasWrittenByOarlock(content, p.line):
+			text = refuseManualFinalize(p.value)
 		}
 		if text != "" {
 			wrong = append(wrong, &Error{File: c.path, Line: p.line, Key: p.key, Text: text})

@@ -68,7 +68,8 @@ func (c *Config) Encode(w io.Writer) error {
 	defaults := Default()
 	table := ""
 	for _, s := range settings {
-		if s.field == nil {
+		isUnusedHook := s.hidden && !c.keepsLevel
+		if s.field == nil || isUnusedHook {
 			continue
 		}
 		name, key, _ := strings.Cut(s.name, ".")

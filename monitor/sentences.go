@@ -80,7 +80,7 @@ func describeKind(e server.Event, self raft.ServerID) string {
 	case server.EventQuarantine:
 		return either(failed, "this server was quarantined", "the quarantine of this server ended")
 	case server.EventUpgrade:
-		return fmt.Sprintf("version %d of the application is active", e.Version)
+		return fmt.Sprintf("version %d of the application is active, at level %d", e.Version, e.Level)
 	}
 	return e.Kind.String()
 }

@@ -69,8 +69,8 @@ const (
 	// EventQuarantine means that this server's replica is now quarantined, for the reason in Err. If Err is nil, the
 	// quarantine has ended.
 	EventQuarantine
-	// EventUpgrade means that this replica now runs Version of the application. It is emitted when a finalized group
-	// starts, and after a group is finalized, its upgrades are held or released, or it activates a version or a schema.
+	// EventUpgrade means that this replica now runs Version of the application, at Level of oarlock's rules. It is emitted when
+	// the replica starts, and after the group rises to a level, is held or released, or activates a version or a schema.
 	EventUpgrade
 )
 
@@ -106,6 +106,7 @@ type Event struct {
 	Dropped uint64
 	Elapsed time.Duration
 	Version uint64
+	Level   uint64 `json:",omitempty" msgpack:",omitempty"`
 }
 
 func (r *replica) emitEvent(e Event) {
@@ -368,7 +369,7 @@ func logEvent(log *slog.Logger, e Event, routine bool) {
 			level, message, e.Err = slog.LevelInfo, "closed", nil
 		}
 	case EventUpgrade:
-		attrs = append(attrs, slog.Uint64("version", e.Version))
+		attrs = append(attrs, slog.Uint64("version", e.Version), slog.Uint64("rules_level", e.Level))
 	case EventDroppedEvents:
 		attrs = append(attrs, slog.Uint64("dropped", e.Dropped))
 	}

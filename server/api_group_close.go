@@ -89,6 +89,7 @@ func (s *Server) closeGroup(ctx context.Context, g *group) (last GroupStatus, er
 	s.setPeers(g, nil)
 	s.shared.problems.clearGroup(g.id)
 	s.shared.notes.clearGroup(g.id)
+	s.shared.obstacles.set(g.id, obstacleNone)
 	return last, nil
 }
 

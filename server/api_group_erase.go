@@ -62,6 +62,7 @@ func (s *Server) noteErasure(id raft.GroupID, err error) error {
 	}
 	if err == nil {
 		s.unopened.set(id, false)
+		s.shared.obstacles.set(id, obstacleNone)
 		s.awaited.set(id, false, s.clock.Now())
 	}
 	return err

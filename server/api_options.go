@@ -137,10 +137,9 @@ type GroupOptions struct {
 	// voter with the lowest id. By default, a group allows 10,000 sessions and results of up to 2 MiB. Each session
 	// caches up to 256 results totalling 32 MiB, and expires after 1 h without use.
 	Limits raft.GroupLimits
-	// ManualFinalize keeps a new group readable by oarlock 0.2.0 until Server.Upgrade finalizes it. Otherwise a new group
-	// finalizes by itself if all its initial members support that. It then takes the highest level that they and the
-	// default group have. If the state machine lacks version 1, the group always finalizes, but the field keeps it at level 1.
-	ManualFinalize bool
+	// InternalKeepsLevel is for oarlock's own tests of lower levels: the group rises only on request. To keep the level of
+	// your group, use UpgradeHold.
+	InternalKeepsLevel bool
 
 	// ElectionTimeoutMin is the lower bound of the randomized election timeout. Default: 300 ms.
 	ElectionTimeoutMin time.Duration

@@ -135,9 +135,8 @@ func Open(o Options) (*Server, error) {
 	s.wrapLoggers()
 	s.reserved = make(map[raft.GroupID]bool)
 	s.listStoredGroups()
-	if len(s.unopenedGroups()) > 0 {
-		shared.levelLimit.level.Store(1) // Assume that the stored groups can go back, until the default group is open.
-	}
+	shared.obstacles.unopened = s.firstUnopenedGroup
+	shared.levelLimit.applies.Store(s.unopened.has(raft.DefaultGroup))
 	s.shared.problems.detect = s.detectProblems
 	s.shared.problems.ended = s.shared.logResolved
 	s.clients = clients.New(clientBackend{s}, clients.Options(s.options.Clients), s.withServerID(s.options.Logger))

@@ -71,8 +71,8 @@ type MachineBackupOptions struct {
 	// Version is the version that the state is in (see statemachine.Versioned). The new cluster migrates from there.
 	// Default: the highest version that the state machine implements.
 	Version uint64
-	// Level is the level of oarlock's rules that the new cluster follows (see docs/reference/upgrade-notes.md). Set it to 2,
-	// which a cluster that begins empty gets. A group below level 2 cannot be rolled back to such a backup. Default: 1.
+	// Level is the level of oarlock's rules at which the new cluster begins. Set it only to import into a group that is held
+	// at a lower level. Default: the highest level that the state machine implements.
 	Level uint64
 }
 

@@ -269,6 +269,7 @@ func (l *checkLeader) advanceRound(now time.Duration, round *checkRound) {
 		l.r.checks.conclude(&round.request)
 		l.r.checks.noteComplete(&round.request)
 		l.r.upgrades.noteCheck(&round.request)
+		l.r.upgrades.noteCheckForRise(now)
 	}
 	if fresh || now >= round.resendAt {
 		l.sendRound(now, round, fresh)

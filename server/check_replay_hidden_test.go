@@ -23,7 +23,7 @@ func (m hidingTill) HiddenHashes() wire.HiddenHashes {
 
 // startHiding returns three tills, and a function that restarts one with a release and its hidden data.
 func startHiding(t *testing.T) (c *tills, restart func(id raft.ServerID, release int, hidden uint64) *member) {
-	c, data := startTills(t, 3, 2, longLog), map[raft.ServerID]uint64{}
+	c, data := startTills(t, 3, wire.LevelMax, longLog), map[raft.ServerID]uint64{}
 	c.machine = func(m *member) statemachine.StateMachine {
 		return hidingTill{&till{tillProgram: c.programs[m.id]}, data[m.id]}
 	}

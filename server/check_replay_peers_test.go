@@ -13,6 +13,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/server"
 )
 
@@ -30,7 +31,7 @@ func TestRolloutComparesUnhashedEntriesWithThePreviousProgramOrNamesThem(t *test
 	random := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
 	for round := range 8 {
 		inBubble(t, func(t *testing.T) {
-			c := startTills(t, 1+round%4, 2, longLog)
+			c := startTills(t, 1+round%4, wire.LevelMax, longLog)
 			c.options = func(o *server.Options) { o.Group.CheckInterval = time.Hour }
 			old := tillProgram{slowness: time.Duration(round/4) * 8 * time.Second}
 			for _, m := range c.members {
@@ -69,7 +70,7 @@ func TestRolloutComparesUnhashedEntriesWithThePreviousProgramOrNamesThem(t *test
 
 func TestRolloutWithLastSnapshotsLeavesNothingUnchecked(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := startTills(t, 3, 2, longLog)
+		c := startTills(t, 3, wire.LevelMax, longLog)
 		c.sell(2)
 		time.Sleep(time.Second)
 		for _, m := range c.members {
@@ -85,7 +86,7 @@ func TestRolloutWithCleanStopsUnderLoadLeavesNothingUnchecked(t *testing.T) {
 	random := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
 	for round := range 8 {
 		inBubble(t, func(t *testing.T) {
-			c := startTills(t, 3, uint64(1+round%2), longLog)
+			c := startTills(t, 3, bothLevels[round%2], longLog)
 			c.options = func(o *server.Options) { o.Group.CheckInterval = time.Hour }
 			for release := range 3 {
 				for _, k := range random.Perm(3) {
@@ -152,7 +153,7 @@ func TestStopDuringAComparisonExcusesOnlyTheEntriesOfTheSameBuild(t *testing.T) 
 	first := tillProgram{dropsTips: true} // No peer can confirm its state.
 	for _, next := range []tillProgram{first, {dropsTips: true, release: 2}} {
 		inBubble(t, func(t *testing.T) {
-			c := startTills(t, 5, 2, longLog)
+			c := startTills(t, 5, wire.LevelMax, longLog)
 			followers := c.others(c.leader())
 			m := followers[0]
 			followers[1].stopBy(byKill) // The comparison waits for its report.
@@ -177,7 +178,7 @@ func TestStopDuringAComparisonExcusesOnlyTheEntriesOfTheSameBuild(t *testing.T) 
 
 func TestChecksNameWhatTheyLeaveOut(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := startTills(t, 2, 2, longLog)
+		c := startTills(t, 2, wire.LevelMax, longLog)
 		m := c.members[0]
 		c.restart(m, byKill, tillProgram{unhashed: "the drawer", slowness: 2 * time.Second})
 		time.Sleep(20 * time.Second)

@@ -369,6 +369,7 @@ func (c *stateChecks) conclude(check *wire.CheckRequest) {
 	}
 	if check.ID.Compare(c.decided) >= 0 {
 		c.r.replay.early.conclude(check, own)
+		c.r.upgrades.readiness.noteCheck(check, own.membership)
 	}
 	if !report.Hashed || check.ID.Compare(c.decided) < 0 {
 		return
@@ -445,6 +446,7 @@ func (c *stateChecks) restart(now time.Duration, j *restoreJob) {
 	c.unchecked, c.askAt, c.askDelay, c.lastHashed = true, 0, 0, hashedCheck{}
 	c.r.hashes.noteRestore()
 	c.r.replay.restart(j)
+	c.r.upgrades.readiness.noteRestore()
 	if j.atStartup {
 		c.r.hashes.compareRestoredSnapshot(j)
 	} else {

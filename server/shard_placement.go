@@ -260,7 +260,7 @@ func (u *upgrades) nextMark(rules wire.Rules, activate *wire.CatalogMark) (wire.
 	case r.group.ID != raft.DefaultGroup:
 		return mark, fmt.Errorf("%w: only the default group starts a catalog", ErrMalformed)
 	case !rules.Finalized():
-		return mark, fmt.Errorf("%w: shards need a finalized cluster: upgrade all servers, and run `oarlock upgrade finalize`", ErrUpgrade)
+		return mark, fmt.Errorf("%w: shards need level 1 of oarlock's rules: %s", ErrUpgrade, wire.AwaitLevel)
 	case activate != nil:
 		// The mark of a restored group belongs to the backed-up cluster, so it names no rival.
 		wasReplaced := !restored && activate.Founder != mark.Founder

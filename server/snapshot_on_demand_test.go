@@ -123,7 +123,7 @@ func TestSyncerKeepsRegularSnapshotsUntilTheGroupIsFinalized(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, withSyncingLedgers)
 		limits := c.options
-		c.options = func(o *server.Options) { limits(o); o.Group.ManualFinalize = true }
+		c.options = func(o *server.Options) { limits(o); o.Group.InternalKeepsLevel = true }
 		m := c.start().members[0]
 		c.outgrowLog()
 		require.GreaterOrEqual(t, len(m.snapshotIndexes()), 2)

@@ -310,6 +310,16 @@ func (s *shared) InspectStored(id raft.GroupID) (left, unborn bool, _ error) {
 // unopenedGroups returns the groups that are in the log but not open.
 func (s *Server) unopenedGroups() []raft.GroupID { return s.unopened.sorted() }
 
+// firstUnopenedGroup returns the lowest of the unopened groups that have completed their bootstrap, or 0.
+func (s *Server) firstUnopenedGroup() raft.GroupID {
+	for _, id := range s.unopenedGroups() {
+		if !s.unborn.has(id) {
+			return id
+		}
+	}
+	return 0
+}
+
 // groupSet is a set of group ids that may be used from any goroutine.
 type groupSet struct {
 	mu  sync.Mutex

@@ -8,42 +8,44 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// UpgradeAction is what Server.Upgrade does. docs/reference/upgrade-notes.md describes the procedures.
+// UpgradeAction is what Server.Upgrade does. docs/operate/upgrades.md describes the procedures.
 type UpgradeAction = wire.UpgradeAction
 
 // The actions of Server.Upgrade.
 const (
 	// UpgradeShow changes nothing.
 	UpgradeShow = wire.UpgradeShow
-	// UpgradeFinalize lets the group use application versions, schemas and all other features that oarlock 0.2.0 lacks.
-	// Afterwards, no member can go back to 0.2.0 or 0.1.0. Every member must be reachable and upgraded.
-	UpgradeFinalize = wire.UpgradeFinalize
-	// UpgradeFinalizeHeld is UpgradeFinalize and UpgradeHold in one step.
-	UpgradeFinalizeHeld = wire.UpgradeFinalizeHeld
-	// UpgradeHold stops the activation of new versions and schemas, so that servers can still go back to the previous
-	// release of the application. The group must be finalized.
+	// UpgradeHold stops the activation of new versions and schemas, and keeps the level of oarlock's rules. Servers can then
+	// go back to the previous program.
 	UpgradeHold = wire.UpgradeHold
 	// UpgradeRelease undoes UpgradeHold.
 	UpgradeRelease = wire.UpgradeRelease
-	// UpgradeLevel2 raises the group to level 2 of oarlock's rules, and finalizes it first if necessary. Afterwards, no
-	// member can go back to oarlock 0.3.0. Every member must be reachable and upgraded. A hold stays.
+	// UpgradeFinalize raises a group from level 0 to level 1, even if it is held. Every member must be reachable. A group that
+	// is not held rises by itself.
+	UpgradeFinalize = wire.UpgradeFinalize
+	// UpgradeFinalizeHeld is UpgradeFinalize and UpgradeHold in one step.
+	UpgradeFinalizeHeld = wire.UpgradeFinalizeHeld
+	// UpgradeLevel2 is like UpgradeFinalize, but raises a group to level 2.
 	UpgradeLevel2 = wire.UpgradeLevel2
 )
 
 // UpgradeStatus describes the active version of a group, and what prevents the next step of an upgrade. Its fields are:
 //
-//	Finalized   bool             // the group is finalized (see UpgradeFinalize)
-//	Held        bool             // an operator holds the activation of new versions and schemas
+//	Finalized   bool             // the group has level 1 or higher
+//	Held        bool             // an operator holds the level, the version and the schema
 //	Version     uint64           // the active version of the application
 //	VersionMin  uint64           // the lowest version that this server's program implements
 //	VersionMax  uint64           // the highest one
 //	SchemaItems int              // the size of the active schema
 //	CanFinalize bool             // only on the leader: the group is not finalized, and every member is ready for that
 //	Blockers    []UpgradeBlocker // only on the leader: the members that prevent finalizing or the next activation
-//	Level       uint64           // the level of oarlock's rules: 0 until the group is finalized (see UpgradeLevel2)
+//	Level       uint64           // the level of oarlock's rules
 //	LevelMax    uint64           // the highest level that this server implements
-//	LevelDue    uint64           // only on the leader of a finalized group: a higher level to which the group can rise, or 0
+//	LevelDue    uint64           // only on the leader of a finalized group: a higher level that every member supports, or 0
 //	Atomic      string           // "on" if the active schema makes commands atomic, "off" if not; empty without a schema
+//
+// LevelBlockers has the members for which the next level waits, unless the group is held. It is set in the result of
+// Server.Upgrade, and in the status of the default group's leader.
 //
 // In the result of Server.Upgrade, PendingCount is the number of schema items that a member's program adds or removes, and
 // that wait for the activation. PendingItems has the first 20 of them. The positions of a Go command's fields count only if nothing

@@ -2,6 +2,7 @@ package server_test
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"hash/crc32"
 	"io"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
@@ -29,6 +31,8 @@ type tillProgram struct {
 	attributes uint64
 	unhashed   string        // a part that the hash leaves out
 	release    int           // changes only the build
+	levelMax   uint64        // the highest level, as in an earlier release; 0 is today's
+	noSnapshot *atomic.Bool  // while it is true, Snapshot fails
 	slowness   time.Duration // how long a hash or a capture takes
 }
 
@@ -45,6 +49,9 @@ type till struct {
 	active   []string
 	executed atomic.Int64 // the number of commands since the start
 	failed   atomic.Bool
+
+	level       uint64
+	activatedAt atomic.Uint64 // the level at the latest change of the schema
 }
 
 func (m *till) Apply(statemachine.Entry) []byte {
@@ -60,6 +67,9 @@ func (m *till) Query([]byte) ([]byte, error) { return json.Marshal(m.state) }
 
 func (m *till) Snapshot() (statemachine.Snapshot, error) {
 	time.Sleep(m.slowness)
+	if m.noSnapshot != nil && m.noSnapshot.Load() {
+		return nil, errors.New("the drawer is stuck")
+	}
 	data, err := json.Marshal(m.state)
 	return tillImage{ledgerImage{data}, m, m.unstorable && m.state.Sales > 0}, err
 }
@@ -95,11 +105,20 @@ func (m *till) Schema() []string {
 }
 
 func (m *till) SetSchema(active statemachine.Schema) error {
-	m.active = active.Items
+	m.active, m.level = active.Items, active.Level
 	return nil
 }
 
-func (*till) ChangeSchema([]string) error { return nil }
+func (m *till) ChangeSchema(next []string) error {
+	if !slices.Equal(next, m.active) {
+		m.activatedAt.Store(m.level)
+	}
+	return nil
+}
+
+func (m *till) LevelMax() uint64 { return m.levelMax }
+
+func (*till) Inspects() bool { return true }
 
 func (m *till) DeclaresTables() bool { return m.hasTables }
 
@@ -134,12 +153,12 @@ type tills struct {
 	sales    int
 }
 
-// startTills starts a cluster at the given level, whose servers take a snapshot after logBytes of entries.
+// startTills starts a cluster at level 1 or at the highest level, whose servers take a snapshot after logBytes of entries.
 func startTills(t *testing.T, n int, level uint64, logBytes int64) *tills {
 	c := &tills{cluster: newCluster(t, n), programs: map[raft.ServerID]tillProgram{}, disks: map[raft.ServerID]*fakeDisk{}}
 	c.machine = func(m *member) statemachine.StateMachine { return &till{tillProgram: c.programs[m.id]} }
 	c.options = func(o *server.Options) {
-		o.Group.ManualFinalize, o.Group.SnapshotLogBytes, o.Group.SnapshotKeepBytes = level == 1, logBytes, logBytes
+		o.Group.InternalKeepsLevel, o.Group.SnapshotLogBytes, o.Group.SnapshotKeepBytes = level == 1, logBytes, logBytes
 	}
 	withFakeDisks(c.disks)(c.cluster)
 	c.start()
@@ -147,9 +166,11 @@ func startTills(t *testing.T, n int, level uint64, logBytes int64) *tills {
 	return c
 }
 
-// atBothLevels runs a test in virtual time, at levels 1 and 2.
+var bothLevels = []uint64{1, wire.LevelMax}
+
+// atBothLevels runs a test in virtual time, at level 1 and at the highest level.
 func atBothLevels(t *testing.T, test func(t *testing.T, level uint64)) {
-	for _, level := range []uint64{1, 2} {
+	for _, level := range bothLevels {
 		t.Run(fmt.Sprint("level ", level), func(t *testing.T) { inBubble(t, func(t *testing.T) { test(t, level) }) })
 	}
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -30,7 +31,7 @@ func TestNewMemberReplaysOnlyALogWithTheInitialStateAndTheActiveSchema(t *testin
 		c := startTills(t, 1, level, longLog)
 		c.sell(3)
 		require.NoError(t, c.members[0].server.TakeSnapshot(t.Context(), group))
-		require.Equal(t, level == 2, c.addServer(2).executedSales() == 3)
+		require.Equal(t, level >= 2, c.addServer(2).executedSales() == 3)
 
 		c.sell(2)
 		c.programs[3] = tillProgram{extra: "refunds"}
@@ -67,7 +68,7 @@ func TestCloseTakesASnapshotAtLevelTwoAndTheNextStartCompacts(t *testing.T) {
 		c.restart(m, byKill, tillProgram{})
 		require.Equal(t, 2, m.executedSales())
 		c.restart(m, byClose, tillProgram{})
-		require.Equal(t, level == 2, m.executedSales() == 0)
+		require.Equal(t, level >= 2, m.executedSales() == 0)
 		for range 20 {
 			c.sell(10)
 			c.restart(m, byClose, tillProgram{})
@@ -80,7 +81,7 @@ func TestCloseTakesASnapshotAtLevelTwoAndTheNextStartCompacts(t *testing.T) {
 
 func TestCloseDoesNotWaitForASlowStateMachine(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := startTills(t, 1, 2, longLog)
+		c := startTills(t, 1, wire.LevelMax, longLog)
 		c.restart(c.members[0], byKill, tillProgram{slowness: 8 * time.Second})
 		c.sell(1)
 		c.check(server.CheckNow)
@@ -93,7 +94,7 @@ func TestCloseDoesNotWaitForASlowStateMachine(t *testing.T) {
 
 func TestOptionalSnapshotThatRevealsAProblemIsNotUsed(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := startTills(t, 1, 2, longLog)
+		c := startTills(t, 1, wire.LevelMax, longLog)
 		m, program := c.members[0], tillProgram{unstorable: true}
 		c.sell(2)
 		c.restart(m, byKill, program)
@@ -157,10 +158,10 @@ func TestDifferentAttributesAreOnlyReported(t *testing.T) {
 		}
 		result := c.check(server.CheckNow)
 		require.True(t, result.Agrees())
-		require.Equal(t, level == 2, strings.Contains(result.Replicas[0].Reason, "an attribute differs from server 2"))
-		require.Equal(t, level == 2, c.members[0].problems() != "")
+		require.Equal(t, level >= 2, strings.Contains(result.Replicas[0].Reason, "an attribute differs from server 2"))
+		require.Equal(t, level >= 2, c.members[0].problems() != "")
 		c.restart(c.members[1], byKill, c.programs[1])
-		require.Equal(t, level == 2, c.members[1].problems() != "", "the replay has other attributes")
+		require.Equal(t, level >= 2, c.members[1].problems() != "", "the replay has other attributes")
 		require.Empty(t, c.members[1].checks().ReplayDiffers)
 		c.check(server.CheckDismiss)
 		require.Empty(t, c.members[0].problems()+c.members[1].problems())
@@ -169,7 +170,7 @@ func TestDifferentAttributesAreOnlyReported(t *testing.T) {
 
 // startDropping returns a held cluster whose only server drops the tips, and has outgrown the limit of its log.
 func startDropping(t *testing.T) (*tills, *member) {
-	c := startTills(t, 1, 2, shortLog)
+	c := startTills(t, 1, wire.LevelMax, shortLog)
 	m := c.members[0]
 	c.mustUpgrade(server.UpgradeHold)
 	c.restart(m, byKill, tillProgram{dropsTips: true})
@@ -258,7 +259,7 @@ func TestCloseRemovesASnapshotThatLacksAField(t *testing.T) {
 
 func TestProgramThatDropsAFieldKeepsAFetchedSnapshotAsItsNewest(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := startTills(t, 3, 2, longLog)
+		c := startTills(t, 3, wire.LevelMax, longLog)
 		c.sell(2)
 		m := c.others(c.leader())[0]
 		c.restart(m, byKill, tillProgram{dropsTips: true})
@@ -276,7 +277,7 @@ func TestProgramThatDropsAFieldKeepsAFetchedSnapshotAsItsNewest(t *testing.T) {
 
 func TestProblemOfACallKeepsTheSnapshotAtClose(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := startTills(t, 1, 2, longLog)
+		c := startTills(t, 1, wire.LevelMax, longLog)
 		m := c.members[0]
 		c.restart(m, byKill, tillProgram{garbles: true})
 		c.sell(2)
@@ -289,7 +290,7 @@ func TestProblemOfACallKeepsTheSnapshotAtClose(t *testing.T) {
 
 func TestAdviceOfAMachineIsANoteThatFiresNoAlert(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := startTills(t, 1, 2, longLog)
+		c := startTills(t, 1, wire.LevelMax, longLog)
 		m := c.members[0]
 		c.restart(m, byClose, tillProgram{advice: "open a second till"})
 		c.sell(2)
@@ -359,7 +360,7 @@ func TestProgramThatDropsAFieldReplacesTheStateOfAnother(t *testing.T) {
 
 func TestHistoryBeginsAfterAFieldHasLeftTheSchema(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := startTills(t, 1, 2, longLog)
+		c := startTills(t, 1, wire.LevelMax, longLog)
 		m := c.members[0]
 		base := func() raft.Index {
 			c.sell(2)

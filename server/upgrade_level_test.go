@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
@@ -86,7 +87,7 @@ func (c *cluster) restartWithoutSnapshots() {
 	c.start()
 }
 
-func TestLevelRisesOnlyOnRequestAndOnceEveryMemberHasIt(t *testing.T) {
+func TestHeldLevelRisesOnlyOnRequestAndOnceEveryMemberHasIt(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		p := &levelProgram{release: releaseOne, lacksLevel2: 3}
 		c := newCluster(t, 3, p.runOn).start()
@@ -132,7 +133,7 @@ func TestLevelRisesOnlyOnRequestAndOnceEveryMemberHasIt(t *testing.T) {
 func TestUsedStatePassesThroughEveryLevel(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		p := &levelProgram{release: releaseOne}
-		c := newCluster(t, 1, p.runOn, manualFinalize).start()
+		c := newCluster(t, 1, p.runOn, keepLevel).start()
 		c.propose("kept")
 		legacy := c.leader().takeBackup(false)
 		c.mustUpgrade(server.UpgradeLevel2)
@@ -213,7 +214,7 @@ func TestNewGroupGetsTheLevelOfALateDefaultGroup(t *testing.T) {
 		awaitFinalized(t, m.server, 2)
 		status, err := m.server.Upgrade(t.Context(), 2, server.UpgradeShow)
 		require.NoError(t, err)
-		require.EqualValues(t, 2, status.Level)
+		require.EqualValues(t, wire.LevelMax, status.Level)
 	})
 }
 

@@ -33,10 +33,7 @@ func (u *upgrades) tableBlockers(now time.Duration, next wire.Rules, programs []
 		l.tables = nil
 		return nil
 	}
-	var runs []raft.RunID
-	for _, p := range programs {
-		runs = append(runs, p.run)
-	}
+	runs := runsOf(programs)
 	if l.tables == nil || !slices.Equal(l.tables.runs, runs) {
 		l.tables = &tableCheck{runs: runs, after: r.checkLeader.sequence, began: now, askAt: now}
 		for _, p := range programs {
@@ -95,15 +92,23 @@ func (u *upgrades) awaitTableCheck(now time.Duration) {
 		t.askAt = now + max(r.timeoutMax(), min(now-t.began, trialPauseMax)) // Each attempt makes every member hash its state.
 		r.checks.askForCheckNow()
 	}
-	usualDuration := peerWaitTimeouts*r.timeoutMax() + 2*r.hashes.cost
-	isAboutToEnd := now < t.began+usualDuration || len(r.hashes.running) > 0
+	isAboutToEnd := u.isCheckAboutToEnd(now, t.began)
 	// An action is answered after the activations that follow from it. A request for the status must not wait as long.
 	isWorthWaiting := isAboutToEnd || l.performed
 	l.polling = u.isCheckingTables() && isWorthWaiting
 	// After a start of all servers, the first commands may already need the table. During a rollout, commands continue.
-	hasServed := r.inflight.end != 0 || u.hasAdmitted()
-	l.pausing = l.polling && isAboutToEnd && !hasServed
+	l.pausing = l.polling && isAboutToEnd && !u.hasServed()
 }
+
+// isCheckAboutToEnd reports whether a state check that was first requested at began is within its usual duration.
+func (u *upgrades) isCheckAboutToEnd(now, began time.Duration) bool {
+	r := u.r
+	usualDuration := peerWaitTimeouts*r.timeoutMax() + 2*r.hashes.cost
+	return now < began+usualDuration || len(r.hashes.running) > 0
+}
+
+// hasServed reports whether this leader has accepted a proposal.
+func (u *upgrades) hasServed() bool { return u.r.inflight.end != 0 || u.hasAdmitted() }
 
 // isCheckingTables reports whether this leader expects the result of its tableCheck soon.
 func (u *upgrades) isCheckingTables() bool {

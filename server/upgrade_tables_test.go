@@ -56,7 +56,7 @@ func TestCommandsForTablesAreRejectedOnlyIfNoFirstSchemaCanCome(t *testing.T) {
 		inBubble(t, func(t *testing.T) {
 			c, until := newCluster(t, 3), time.Now().Add(20*time.Second)
 			c.options = func(o *server.Options) {
-				o.Group.StateMachine, o.Group.ManualFinalize = &tableLedger{StateMachine: o.Group.StateMachine}, manual
+				o.Group.StateMachine, o.Group.InternalKeepsLevel = &tableLedger{StateMachine: o.Group.StateMachine}, manual
 				o.Transport = lateReports{o.Transport, until}
 			}
 			c.start()
@@ -95,7 +95,7 @@ func TestRemovalWaitsExactlyWhileAReplayHasLostRows(t *testing.T) {
 	random := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
 	for round := range 18 {
 		inBubble(t, func(t *testing.T) {
-			c := startTills(t, 1+round/6, 1+random.Uint64N(2), longLog)
+			c := startTills(t, 1+round/6, bothLevels[random.Uint64N(2)], longLog)
 			previous := tillProgram{hasTables: true}
 			c.restartTogether(nil, previous)
 			c.sell(1 + random.IntN(3))
@@ -135,7 +135,7 @@ func TestReleaseOfAHoldNamesNoBlockerAfterACorrectRemoval(t *testing.T) {
 	random := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
 	for round := range 4 {
 		inBubble(t, func(t *testing.T) {
-			c := startTills(t, 2+round, 1+random.Uint64N(2), longLog)
+			c := startTills(t, 2+round, bothLevels[random.Uint64N(2)], longLog)
 			c.restartTogether(nil, tillProgram{hasTables: true})
 			c.sell(1 + random.IntN(3))
 			c.mustUpgrade(server.UpgradeHold)

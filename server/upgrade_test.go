@@ -30,8 +30,8 @@ func forMemoryAndDurable(t *testing.T, test func(t *testing.T, durable bool)) {
 	}
 }
 
-func manualFinalize(c *cluster) {
-	c.options = func(o *server.Options) { o.Group.ManualFinalize = true }
+func keepLevel(c *cluster) {
+	c.options = func(o *server.Options) { o.Group.InternalKeepsLevel = true }
 }
 
 // install restarts a server with another release.
@@ -112,10 +112,10 @@ func TestNewGroupStartsWithTheHighestCommonVersion(t *testing.T) {
 	})
 }
 
-func TestExistingGroupIsFinalizedOnlyOnRequest(t *testing.T) {
+func TestGroupThatIsHeldAtLevel0IsFinalizedOnlyOnRequest(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newCluster(t, 3, withReleases(releases{0: releaseTwo}, false), manualFinalize).start()
-		c.leader()
+		c := newCluster(t, 3, withReleases(releases{0: releaseTwo}, false), keepLevel).start()
+		require.True(t, c.mustUpgrade(server.UpgradeHold).Held)
 		c.options = func(*server.Options) {}
 		for _, m := range c.members {
 			m.stop()
@@ -123,19 +123,17 @@ func TestExistingGroupIsFinalizedOnlyOnRequest(t *testing.T) {
 		}
 		require.True(t, c.mustUpgrade(server.UpgradeShow).CanFinalize)
 		c.propose("legacy")
-		_, err := c.upgrade(server.UpgradeHold)
-		require.ErrorIs(t, err, server.ErrUpgrade)
 
 		leader := c.leader()
 		down := c.others(leader)[0]
 		time.Sleep(10 * time.Millisecond) // its last responses arrive
 		down.stop()
-		_, err = leader.server.Upgrade(t.Context(), group, server.UpgradeFinalize) // the member still counts as reachable
+		_, err := leader.server.Upgrade(t.Context(), group, server.UpgradeFinalize) // the member still counts as reachable
 		require.ErrorIs(t, err, server.ErrUpgrade)
 		require.ErrorContains(t, err, fmt.Sprintf("server %d: it is unreachable", down.id))
 		down.start()
 
-		require.EqualValues(t, 1, c.mustUpgrade(server.UpgradeFinalizeHeld).Version)
+		require.EqualValues(t, 1, c.mustUpgrade(server.UpgradeFinalize).Version, "the hold stays")
 		c.propose("held")
 		require.EqualValues(t, 2, c.mustUpgrade(server.UpgradeRelease).Version)
 		require.Equal(t, []string{"legacy v1 []", "schema a,b", "held v1 [a,b]", "migrate 2"}, c.agreedCommands())
@@ -144,7 +142,7 @@ func TestExistingGroupIsFinalizedOnlyOnRequest(t *testing.T) {
 
 func TestFinalizingWaitsForAMemberThatIsMoreDistantThanTheQuorum(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newGroupCluster(t, 3, 2, server.GroupOptions{ManualFinalize: true})
+		c := newGroupCluster(t, 3, 2, server.GroupOptions{InternalKeepsLevel: true})
 		c.startAll()
 		time.Sleep(3 * time.Second)
 		leader := c.leaderOf(2)
@@ -189,7 +187,7 @@ func TestDurableMemberWithoutAnOldVersionKeepsTheSessionsOfItsSnapshot(t *testin
 	inBubble(t, func(t *testing.T) {
 		ctx, installed := t.Context(), releases{0: releaseOne, 2: releaseTwoAlone}
 		c := newCluster(t, 1, withReleases(installed, true))
-		c.options = func(o *server.Options) { o.Group.SnapshotKeepBytes, o.Group.ManualFinalize = 1<<30, true }
+		c.options = func(o *server.Options) { o.Group.SnapshotKeepBytes, o.Group.InternalKeepsLevel = 1<<30, true }
 		closed, err := c.start().leader().server.OpenSession(ctx, group)
 		require.NoError(t, err)
 		c.propose("first")
@@ -207,23 +205,6 @@ func TestDurableMemberWithoutAnOldVersionKeepsTheSessionsOfItsSnapshot(t *testin
 		_, err = c.leader().server.ProposeIn(ctx, late)
 		require.ErrorIs(t, err, server.ErrSessionExpired)
 		require.Equal(t, want, c.agreedCommands())
-	})
-}
-
-func TestRemovingAnInitialMemberDoesNotFinalizeTheGroup(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newCluster(t, 3, withReleases(releases{0: releaseOne}, false))
-		c.members[0].start()
-		c.members[1].start()
-		manualFinalize(c)
-		c.members[2].start()
-		c.propose("first")
-		require.False(t, c.mustUpgrade(server.UpgradeShow).Finalized)
-		c.members[2].stop()
-		c.mustChange(removeMember(c.members[2]))
-		status := c.mustUpgrade(server.UpgradeShow)
-		require.False(t, status.Finalized)
-		require.True(t, status.CanFinalize)
 	})
 }
 
@@ -332,7 +313,7 @@ func TestRandomRollingUpgradesFollowTheOracle(t *testing.T) {
 func runRandomUpgrades(t *testing.T, seed uint64, durable bool) {
 	random := rand.New(rand.NewPCG(seed, 0))
 	installed := releases{1: releaseOne, 2: releaseOne, 3: releaseOne}
-	c := newCluster(t, 3, withReleases(installed, durable), manualFinalize).start()
+	c := newCluster(t, 3, withReleases(installed, durable), keepLevel).start()
 	o := &upgradeOracle{version: 1}
 	var taken []byte
 	var atBackup upgradeOracle

@@ -46,7 +46,7 @@ func upgradeWithHold(c *cluster) {
 }
 
 func finalizeByHand(c *cluster) {
-	c.settings = append(c.settings, "program.version=2", "upgrade.manual_finalize=true")
+	c.settings = append(c.settings, "program.version=2", "testing.keep_level=true")
 	c.create(1)
 	server := c.servers[1]
 	server.expect("add MS 5", "ok 5")

@@ -35,7 +35,7 @@ const statusJSONHelp = "--json prints an object with the list \"servers\". Each 
 	"  timers        true: the state machine has a timer that has not fired yet; otherwise absent\n" +
 	"  stopped       why the server's replica has stopped after a failure; empty if it is running\n" +
 	"  notes         the messages in the NOTE column, as human-readable text\n" +
-	"  upgrade       finalized, can_finalize, held, version and blockers, as in `oarlock upgrade status --json`\n" +
+	"  upgrade       held, version, blockers, level, level_blockers and so on, as in `oarlock upgrade status --json`\n" +
 	"  quarantined   true: the server's state differs from the majority's; otherwise absent\n" +
 	"  witness       true: the server executes nothing, and applied equals commit; otherwise absent\n" +
 	"  backed_up     the last entry of the newest reported backup; absent if there is none\n" +

@@ -14,7 +14,12 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-func manualFinalize(c *config.Config) { c.Upgrade.ManualFinalize = true }
+// keepLevel makes a new cluster begin at level 0, and rise only on request.
+func keepLevel(c *config.Config) {
+	if err := c.Set("testing.keep_level", "true"); err != nil {
+		panic(err)
+	}
+}
 
 // describeUpgrades returns one word for each group in the output of `oarlock upgrade status --json`.
 func describeUpgrades(t *testing.T, e commandResult) (words []string) {
@@ -49,7 +54,7 @@ func awaitUpgrades(t *testing.T, status func() commandResult, want ...string) {
 func TestUpgradeAndStateCommandsCoverAllGroupsUnlessOneIsChosen(t *testing.T) {
 	slowtest.Mark(t)
 	t.Parallel()
-	c := startGroupCluster(t, manualFinalize)
+	c := startGroupCluster(t, keepLevel)
 	confirm := "--confirm=" + c.conf.Cluster.String()
 	status := func() commandResult { return oarlock(t, "upgrade", "status", c.path, "--json") }
 	awaitUpgrades(t, status, "due", "due", "due")
@@ -98,7 +103,7 @@ func TestReadersSeeTheUpgradeStatusAndOnlyAdminsChangeOrCheckAGroup(t *testing.T
 	slowtest.Mark(t)
 	t.Parallel()
 	s, port := newSigner(t), testPorts(t, 3)
-	c := newTestCluster(t, 3, manualFinalize, func(conf *config.Config) {
+	c := newTestCluster(t, 3, keepLevel, func(conf *config.Config) {
 		conf.TLS = s.sign("server", config.ServerURI(conf.Cluster))
 		conf.Rights = config.Rights{Read: []string{"urn:reader"}, Write: []string{"urn:writer"}, Admin: []string{"urn:admin"}}
 		for i := range conf.Members {

@@ -22,7 +22,7 @@ import (
 // recovery does (design/shards.md#refills).
 
 // ErrNeedsLevel2 means that the catalog cannot create a set with missing shards, or a group that is ahead of the clock.
-var ErrNeedsLevel2 = errors.New("the cluster is not at level 2: run `oarlock upgrade finalize --level 2`")
+var ErrNeedsLevel2 = errors.New("the cluster is not at level 2: " + wire.AwaitLevel)
 
 // CreateMissingSet creates a set whose shards are unavailable until they are refilled.
 func (a *Admin) CreateMissingSet(ctx context.Context, create catalog.Create, dryRun bool) error {

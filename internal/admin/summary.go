@@ -29,9 +29,9 @@ func SummarizeUpgrades(action wire.UpgradeAction, results []Result[wire.UpgradeS
 		s := results[i].Value
 		sum.Version, sum.VersionMin, sum.VersionMax, sum.SchemaItems = s.Version, s.VersionMin, s.VersionMax, s.SchemaItems
 	}
-	sum.Blockers = nil
+	sum.Blockers, sum.LevelBlockers = mergeBlockers(results)
 	reachable := max(sum.Level, sum.LevelDue) // the level that every group has or can take
-	ready, listed := true, make(map[wire.UpgradeBlocker]bool)
+	ready := true
 	for _, r := range results {
 		sum.Finalized, sum.Held = sum.Finalized && r.Value.Finalized, sum.Held && r.Value.Held
 		sum.Level, sum.LevelMax = min(sum.Level, r.Value.Level), min(sum.LevelMax, r.Value.LevelMax)
@@ -43,12 +43,6 @@ func SummarizeUpgrades(action wire.UpgradeAction, results []Result[wire.UpgradeS
 		if sum.PendingCount == 0 { // Like the versions, the items are those of one group.
 			sum.PendingItems, sum.PendingCount = r.Value.PendingItems, r.Value.PendingCount
 		}
-		for _, b := range r.Value.Blockers {
-			if !listed[b] {
-				listed[b] = true
-				sum.Blockers = append(sum.Blockers, wire.UpgradeBlocker{Server: b.Server, Reason: r.Name + ": " + b.Reason})
-			}
-		}
 	}
 	sum.CanFinalize = ready && !sum.Finalized
 	sum.LevelDue = 0
@@ -56,6 +50,24 @@ func SummarizeUpgrades(action wire.UpgradeAction, results []Result[wire.UpgradeS
 		sum.LevelDue = reachable
 	}
 	return sum, nil
+}
+
+// mergeBlockers lists each blocker of an activation, and each of a level, once, with the first group that it blocks.
+func mergeBlockers(results []Result[wire.UpgradeStatus]) (ofActivation, ofLevel []wire.UpgradeBlocker) {
+	merge := func(of func(wire.UpgradeStatus) []wire.UpgradeBlocker) (merged []wire.UpgradeBlocker) {
+		listed := make(map[wire.UpgradeBlocker]bool)
+		for _, r := range results {
+			for _, b := range of(r.Value) {
+				if !listed[b] {
+					listed[b] = true
+					merged = append(merged, wire.UpgradeBlocker{Server: b.Server, Reason: r.Name + ": " + b.Reason})
+				}
+			}
+		}
+		return merged
+	}
+	return merge(func(s wire.UpgradeStatus) []wire.UpgradeBlocker { return s.Blockers }),
+		merge(func(s wire.UpgradeStatus) []wire.UpgradeBlocker { return s.LevelBlockers })
 }
 
 func hasStepLeft(r Result[wire.UpgradeStatus]) bool {

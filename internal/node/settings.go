@@ -8,7 +8,7 @@ import (
 // IsSharedSetting reports whether a key of the configuration should have the same value on all servers.
 func IsSharedSetting(key string) bool {
 	table, _, _ := strings.Cut(key, ".")
-	tables := []string{"timing", "checks", "upgrade", "limits", "sizes", "archive", "rights"}
+	tables := []string{"timing", "checks", "limits", "sizes", "archive", "rights"}
 	return key == "cluster.shards_follow_voters" || key != "archive.directory" && slices.Contains(tables, table)
 }
 

@@ -3,7 +3,7 @@ package wire
 import "strings"
 
 // LevelMax is the highest level of rules that this release implements (design/upgrades.md#levels).
-const LevelMax = 2
+const LevelMax = 3
 
 // LevelReload is the level at whose rise a layer reloads its fields (design/levels.md).
 const LevelReload = 3
@@ -15,6 +15,9 @@ const (
 	// MemberUnreachable means that a member has not responded to the leader.
 	MemberUnreachable = "it is unreachable or has stopped"
 )
+
+// AwaitLevel is the advice of an error that a higher level would end.
+const AwaitLevel = "`oarlock upgrade status` shows what the level waits for; if the group is held, run `oarlock upgrade release`"
 
 // From level 2 on, a record of rules keeps the format of release 0.3.0, so that its clients can still handle backups. The
 // level is packed into the version, at which its servers stop.

@@ -464,7 +464,7 @@ func TestAStreamOfRefusalsNeitherBlocksMemberWaitNorTheActivation(t *testing.T) 
 }
 
 func TestFinalizingActivatesNoTableWhileAReplayIsInDoubt(t *testing.T) {
-	withShop(t, 1, func(options *server.Options) { options.Group.ManualFinalize = true }, func(t *testing.T, o *tableRollout) {
+	withShop(t, 1, func(options *server.Options) { options.Group.InternalKeepsLevel = true }, func(t *testing.T, o *tableRollout) {
 		o.shop = shops[0]
 		o.restartAll(withoutIndex, false)
 		o.send(order)

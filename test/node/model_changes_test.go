@@ -268,7 +268,7 @@ func TestRollbackToALegacyBackupInitializesNewFields(t *testing.T) {
 	ctx := testcluster.Context(t)
 	dir := t.TempDir()
 	file, o := filepath.Join(dir, "legacy.backup"), testOptions(t, dir, 1, freeAddress(t), before.New())
-	o.Settings["upgrade.manual_finalize"] = "true"
+	o.Settings["testing.keep_level"] = "true"
 	legacy, err := oarlock.Create(o)
 	require.NoError(t, err)
 	closeAtCleanup(t, legacy)

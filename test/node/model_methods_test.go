@@ -38,7 +38,7 @@ func countingModel[C any, R ~int](initial int) *oarlock.Model[*int, C, R] {
 func startAtLevel(t *testing.T, level uint64, program *func() oarlock.StateMachine) *servertest.Cluster {
 	cluster := servertest.Start(t, servertest.Options{
 		Servers:   1,
-		Configure: func(_ oarlock.ServerID, o *server.Options) { o.Group.ManualFinalize = level == 1 },
+		Configure: func(_ oarlock.ServerID, o *server.Options) { o.Group.InternalKeepsLevel = level == 1 },
 		Machine:   func(oarlock.ServerID) oarlock.StateMachine { return (*program)() },
 	})
 	status, err := cluster.Client().Upgrade(t.Context(), oarlock.UpgradeFinalize)

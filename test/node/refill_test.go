@@ -105,7 +105,7 @@ func TestRollbackAtLevel1FillsASetThatWasCreatedAgain(t *testing.T) {
 	t.Parallel()
 	c := newShardCluster(t, 1, func(o *oarlock.Options) {
 		withStores(o)
-		o.Settings["upgrade.manual_finalize"] = "true"
+		o.Settings["testing.keep_level"] = "true"
 	})
 	_, err := c.Any().Upgrade(c.ctx, oarlock.UpgradeFinalize)
 	require.NoError(t, err)

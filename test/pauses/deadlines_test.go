@@ -214,7 +214,7 @@ func TestLevelOfShardsWaitsUntilTheDeadlineForASlowReplicaOfTheDefaultGroup(t *t
 				return laggingMachine{kv.New(), func() bool { return raft.ServerID(fast.Load()) != id }}
 			},
 			Kinds:     func(raft.ServerID) map[string]statemachine.Kind { return map[string]statemachine.Kind{"kv": kind} },
-			Configure: func(_ raft.ServerID, o *server.Options) { o.Group.ManualFinalize = true },
+			Configure: func(_ raft.ServerID, o *server.Options) { o.Group.InternalKeepsLevel = true },
 		})
 		c := servers.Client()
 		_, err := c.Upgrade(t.Context(), wire.UpgradeFinalize)
@@ -248,7 +248,7 @@ func TestUpgradeWaitsForASlowElectionButNotForAStoppedServer(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		servers := servertest.Start(t, servertest.Options{
 			Machine:   func(raft.ServerID) statemachine.StateMachine { return kv.New() },
-			Configure: func(_ raft.ServerID, o *server.Options) { o.Group.ManualFinalize = true },
+			Configure: func(_ raft.ServerID, o *server.Options) { o.Group.InternalKeepsLevel = true },
 		})
 		require.NoError(t, servers.Settle(t.Context()))
 		leader, err := servers.Leader(t.Context())
@@ -306,7 +306,7 @@ func TestUpgradeLeavesMostOfItsDeadlineIfAMemberIsMissingForGood(t *testing.T) {
 					Machine: func(id raft.ServerID) statemachine.StateMachine {
 						return breakable{kv.New(), func() bool { return broken.Load() == uint64(id) }}
 					},
-					Configure: func(_ raft.ServerID, o *server.Options) { o.Group.ManualFinalize = true },
+					Configure: func(_ raft.ServerID, o *server.Options) { o.Group.InternalKeepsLevel = true },
 				})
 				require.NoError(t, servers.Settle(t.Context()))
 				leader, err := servers.Leader(t.Context())

@@ -247,7 +247,7 @@ func (w *world) sharedSettings(c *cluster) string {
 	put(true, "[log]\nrepair = %t\nsegment_bytes = \"1 MiB\"\nmemtable_bytes = \"1 MiB\"", w.autoRepair)
 	put(w.pebbleLog && !c.temporary, "kind = \"pebble\"")
 	put(w.shortLog, "[snapshots]\nlog_bytes = \"4 KiB\"\nkeep_bytes = \"8 KiB\"")
-	put(w.startsAtLevel1, "[upgrade]\nmanual_finalize = true")
+	put(w.startsAtLevel1, "[testing]\nkeep_level = true")
 	put(w.onDisk, "[kv]\nstorage = \"disk\"\ncache_bytes = \"1 MiB\"")
 	put(c.archive != "", "[archive]\nfull_interval = %q", w.fullInterval())
 	put(c.archive != "" && w.archive == archiveInServers, "directory = %q\nretention = %q", c.archive, retention)

@@ -75,7 +75,7 @@ def test_an_inner_call_runs_the_active_version_from_level_2(options, tmp_path, s
     filled.count = 7
     oarlock.backup_machine(tmp_path / "first.backup", filled, **{"level": 2} if start == "level 2" else {})
     own = options(
-        1, address="", members={1: options(1).address}, settings={"upgrade.manual_finalize": start == "not finalized"},
+        1, address="", members={1: options(1).address}, settings={"testing.keep_level": start == "not finalized"},
         **{"initial_backup": tmp_path / "first.backup"} if imports else {},
     )  # fmt: skip
     for _ in range(2):  # The restart replays the entries of lower levels.

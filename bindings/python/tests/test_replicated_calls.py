@@ -317,7 +317,7 @@ def test_asyncio_has_the_same_methods_as_coroutines(make_config):
 
 def test_asyncio_serves_a_node_of_a_group_that_is_not_finalized(make_config):
     async def main():
-        node = oarlock.aio.Node(make_config(upgrade_manual_finalize=True), 1, oarlock.Replica(Counter))
+        node = oarlock.aio.Node(make_config(testing_keep_level=True), 1, oarlock.Replica(Counter))
         async with oarlock.aio.serve(Counter, node, timeout=TIMEOUT) as counter:
             assert await counter.add() == 1 and oarlock.aio.node_of(counter) is node
             await asyncio.to_thread(wait_until, lambda: 1 in node._client.machine.has)

@@ -168,7 +168,7 @@ def test_dropping_a_field_is_not_reported_as_a_difference(cluster_of):
 
 @pytest.mark.parametrize("legacy", [False, True])
 def test_a_rollback_migrates_the_state_of_an_older_backup(cluster_of, legacy):
-    members = cluster_of(2, upgrade_manual_finalize=legacy)
+    members = cluster_of(2, testing_keep_level=legacy)
     members.start(First, 1, 2)
     members.calls[1].add("bolt", 5)
     members.node(1).backup(members.directory / "old.backup", TIMEOUT)
@@ -186,7 +186,7 @@ def test_a_rollback_migrates_the_state_of_an_older_backup(cluster_of, legacy):
 
 @pytest.mark.parametrize("legacy", [False, True])
 def test_a_server_executes_the_entries_of_a_backup_for_a_rollback(cluster_of, legacy):
-    members = cluster_of(2, upgrade_manual_finalize=legacy)
+    members = cluster_of(2, testing_keep_level=legacy)
     members.start(Second if not legacy else First, 1, 2)
     members.calls[1].add("bolt", 5)
     members.must_run("backup", "history.backup", "--history")
@@ -199,7 +199,7 @@ def test_a_server_executes_the_entries_of_a_backup_for_a_rollback(cluster_of, le
 
 @pytest.mark.parametrize("legacy", [False, True])
 def test_removing_the_last_old_member_activates_a_method(cluster_of, legacy):
-    members = cluster_of(3, upgrade_manual_finalize=legacy)
+    members = cluster_of(3, testing_keep_level=legacy)
     members.start(First, 1, 2, 3)
     members.verify()
     members.calls[3].add("bolt")
@@ -224,7 +224,7 @@ def test_a_store_refuses_a_class_with_another_application_name(cluster_of):
 
 @pytest.mark.parametrize(("legacy", "kind"), [(False, "function"), (True, "function"), (True, "none")])
 def test_a_value_that_cannot_be_stored_is_reported_before_any_snapshot(cluster_of, caplog, legacy, kind):
-    members = cluster_of(2, upgrade_manual_finalize=legacy, checks_interval="50ms")
+    members = cluster_of(2, testing_keep_level=legacy, checks_interval="50ms")
     members.start(First, 1, 2)
     stock, node, backup = members.calls[1], members.node(1), members.directory / "b.backup"
     stock.assign("bolt", kind)

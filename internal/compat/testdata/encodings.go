@@ -22,6 +22,7 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -63,6 +64,9 @@ var renamed = strings.NewReplacer(
 	"sim.Order ", "sim.AdminRequest ",
 	"sim.OrderKind ", "sim.AdminKind ",
 )
+
+// removedField is an option that no longer exists. Decoders skip it. Only JSON could encode the types that had it.
+var removedField = regexp.MustCompile(`"Upgrade":\{"ManualFinalize":true\},|"ManualFinalize":true,`)
 
 // sample is a value whose exported fields are all set, at every depth. Each field's value depends only on the path to
 // the field, so all versions choose the same value for the fields that they share.
@@ -265,6 +269,12 @@ func readRecordings(files []string) map[string][]recording {
 			}
 			if err != nil {
 				log.Fatalf("%s: %v", file, err)
+			}
+			if removedField.Match(r.data) {
+				r.data, r.count = removedField.ReplaceAll(r.data, nil), r.count-1
+			}
+			if fields[0] == "oarlock/config.Upgrade" { // It had only that field.
+				continue
 			}
 			key := renamed.Replace(fields[0] + " " + fields[1])
 			recordings[key] = append(recordings[key], r)

@@ -40,7 +40,6 @@ const (
 	DamagedName     = "damaged"      // the store that a repair replaced, laid out like a data directory
 	RestoringName   = "restoring"    // marker: a restore has not finished, so the store is unusable
 	RestoredName    = "restored"     // marker: the restored server has not started yet
-	ListedName      = "listed"       // marker: a list of members has begun the cluster, which may finalize itself at any time
 	HeldName        = "held"         // marker: the restored cluster refuses commands until it has more voters
 	DiscardingName  = "discarding"   // marker: the store was never bootstrapped, and is being deleted
 	ReplacedName    = "replaced"     // the cluster whose backup this server was restored from

@@ -1,7 +1,6 @@
 package datadir
 
 import (
-	"errors"
 	"os"
 	"path/filepath"
 	"slices"
@@ -132,5 +131,5 @@ func (d Dir) discardParts(store string) error {
 	if info, err := os.Lstat(d.State()); err == nil && info.IsDir() {
 		_ = os.Remove(d.State()) // This fails for a mount point, which may stay.
 	}
-	return errors.Join(d.forgetGroups(), d.remove(ListedName))
+	return d.forgetGroups()
 }

@@ -169,7 +169,7 @@ func (h *Host) readLabel(id raft.GroupID) (info statemachine.GroupInfo, ok bool)
 
 func (h *Host) open(id raft.GroupID, info statemachine.GroupInfo, founders []raft.Member, writeLabel bool) (err error) {
 	o := h.options.Group
-	o.ID, o.Founders, o.Priority, o.ManualFinalize = id, founders, 0, false
+	o.ID, o.Founders, o.Priority, o.InternalKeepsLevel = id, founders, 0, false
 	var label []byte
 	if writeLabel {
 		if label, err = msgpack.Marshal(info); err != nil {

@@ -112,6 +112,24 @@ func WithBuild(build uint64, own *wire.CheckReport, reports []wire.CheckReport) 
 	return false, len(others) == 1 && !own.Quarantined
 }
 
+// AllAgree reports whether a check covers all members, and if so, whether all their hashes are equal. A member that cannot hash
+// its state need not agree. Only a requested check shows that, because a member may skip an automatic one.
+func AllAgree(check *wire.CheckRequest, m raft.Membership) (isComplete, agree bool) {
+	if len(Unchecked(check, m)) > 0 {
+		return false, false
+	}
+	hashes := make(map[uint64]bool)
+	for _, member := range m.Members() {
+		switch report := ReportOf(check.Reports, ReplicaOf(member)); {
+		case report.Hashed:
+			hashes[report.StateHash] = true
+		case check.Action == "":
+			return false, false
+		}
+	}
+	return true, len(hashes) <= 1
+}
+
 // AttributesDiffer compares two values of statemachine.Inspection.AttributeHash.
 func AttributesDiffer(a, b uint64) bool { return a != 0 && b != 0 && a != b }
 

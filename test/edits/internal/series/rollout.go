@@ -66,7 +66,7 @@ func (o *rollout) run() {
 	o.cluster = servertest.Start(o.t, servertest.Options{
 		Servers: pick(o.r, 1, 3, 3, 3), Seed: o.r.Uint64(), FailuresExpected: true,
 		Configure: func(id raft.ServerID, options *server.Options) {
-			options.Group.ManualFinalize, options.Logger = first.level == 1, o.newLogger(id)
+			options.Group.InternalKeepsLevel, options.Logger = first.level == 1, o.newLogger(id)
 		},
 		Machine: func(id raft.ServerID) statemachine.StateMachine { return o.newMachine(o.runs[id]) },
 	})

@@ -1,0 +1,194 @@
+package server
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server/internal/compare"
+)
+
+// A rise ends the way back to the previous release, and so to the previous program. Each replica therefore judges whether it
+// may still need that program, and tells its leader (design/upgrades.md#rises).
+
+// obstacle is the reason why a replica is not ready for a rise.
+type obstacle uint8
+
+const (
+	obstacleNone obstacle = iota
+	obstacleStopped
+	obstacleHeld
+	obstacleReplayDiffers
+	obstacleEarlyWrites
+	obstacleStateDiffers
+	// The remaining obstacles need only time.
+	obstacleReplaying
+	obstacleComparing
+	obstacleUnchecked
+)
+
+var obstacleTexts = [...]string{
+	obstacleStopped: "its replica has stopped after a failure: see `oarlock status`",
+	obstacleHeld:    "it is held: run `oarlock upgrade release`",
+	obstacleReplayDiffers: "its replay differs from the previous program's, or is not confirmed: start the previous program, " +
+		"or accept the state with `oarlock verify --dismiss`",
+	obstacleEarlyWrites:  "its program has refused writes to a table that is not active yet: see `oarlock status`",
+	obstacleStateDiffers: "the replicas have not agreed in the latest state check: run `oarlock verify`",
+	obstacleReplaying:    "it has not executed its log yet",
+	obstacleComparing:    "it is still comparing its replay with the previous program's",
+	obstacleUnchecked:    "its state has not been compared with that of all members since its start",
+}
+
+// readinessReport is the part of a programReport by which the leader raises the level. It is zero if the member is ready.
+type readinessReport struct {
+	Obstacle    string `msgpack:"obstacle,omitempty"`
+	EndsSoon    bool   `msgpack:"ends_soon,omitempty"` // the obstacle needs only time
+	NeedsCheck  bool   `msgpack:"needs_check,omitempty"`
+	ReloadLoses string `msgpack:"reload_loses,omitempty"` // why a reload of the state would lose data
+}
+
+// readiness is what a replica has learned in this process run.
+type readiness struct {
+	hasReplayed bool // it stays true while the group has no leader
+	isChecked   bool // since the state was last restored, a check has covered all full members
+	hasAgreed   bool // all hashes of the latest such check were equal
+	published   obstacle
+}
+
+func (s *readiness) noteRestore() { s.isChecked, s.hasAgreed = false, false }
+
+// noteCheck takes the verdict from a check in which this replica has reported its current state.
+func (s *readiness) noteCheck(check *wire.CheckRequest, members raft.Membership) {
+	if isComplete, agree := compare.AllAgree(check, members); isComplete {
+		s.isChecked, s.hasAgreed = true, agree
+	}
+}
+
+// isHeld reports whether an operator holds the group.
+func (u *upgrades) isHeld() bool {
+	rules := u.r.applier.Rules()
+	return rules.Held || u.levelZero.held && !rules.Finalized()
+}
+
+// keepsLevel reports whether the group rises only on request.
+func (u *upgrades) keepsLevel() bool { return u.isHeld() || u.r.group.InternalKeepsLevel }
+
+func (u *upgrades) hasHigherLevel() bool { return u.r.applier.Rules().Level < u.own.LevelMax }
+
+// needsCheck reports whether a rise needs a state check that this replica lacks.
+func (u *upgrades) needsCheck() bool {
+	r := u.r
+	if u.readiness.isChecked || !r.checks.hasHasher || !u.hasHigherLevel() {
+		return false
+	}
+	isOther := func(m raft.Member) bool { return !r.isSelf(m) && !r.isWitness(m) }
+	return slices.ContainsFunc(r.membership.Members(), isOther)
+}
+
+// ownObstacle returns the most serious reason why this replica may still need the previous program.
+func (u *upgrades) ownObstacle() obstacle {
+	r, s := u.r, &u.readiness
+	early := &r.replay.early
+	s.hasReplayed = s.hasReplayed || early.hasCaughtUp() && r.applied >= u.storedCommit
+	switch {
+	case r.witness.on, errors.Is(r.stopErr, ErrClosed):
+		return obstacleNone
+	case r.stopErr != nil:
+		return obstacleStopped
+	case r.replay.rejectsProgram() || r.replay.rows.isMissing():
+		return obstacleReplayDiffers
+	case early.problem() != nil:
+		return obstacleEarlyWrites
+	case s.isChecked && !s.hasAgreed && !r.checkLeader.isAlone():
+		return obstacleStateDiffers
+	case !s.hasReplayed || !r.hasState():
+		return obstacleReplaying
+	case r.replay.isComparing() || early.withholds(early.writes()):
+		return obstacleComparing
+	case u.needsCheck():
+		return obstacleUnchecked
+	}
+	return obstacleNone
+}
+
+// reportReadiness returns this member's part in the decision about a rise.
+func (u *upgrades) reportReadiness() *readinessReport {
+	r := u.r
+	if !u.hasHigherLevel() || r.witness.on {
+		return new(readinessReport)
+	}
+	own := u.ownObstacle()
+	report := &readinessReport{Obstacle: obstacleTexts[own], EndsSoon: own >= obstacleReplaying, NeedsCheck: u.needsCheck()}
+	if r.group.ID == raft.DefaultGroup && own == obstacleNone {
+		report.Obstacle = r.shared.obstacles.describeFirst()
+	}
+	if problems := r.applier.Inspection().Problems; len(problems) > 0 {
+		report.ReloadLoses = problems[0]
+	} else if r.quarantine.findings.Restore != 0 {
+		report.ReloadLoses = "a restore has changed its state: run `oarlock verify`"
+	}
+	return report
+}
+
+// groupObstacles has the obstacles of a server's other groups. The default group waits for them, because a server cannot go
+// back once that group has risen.
+type groupObstacles struct {
+	unopened func() raft.GroupID // returns a stored group that is not open, or 0; nil if the replicas run without a Server
+
+	mu     sync.Mutex
+	groups map[raft.GroupID]obstacle
+}
+
+// publishObstacle updates this group's element of the server's groupObstacles.
+func (u *upgrades) publishObstacle() {
+	r, own := u.r, obstacleNone
+	defaultMayRise := r.shared.levelLimit.level.Load() < wire.LevelMax
+	// A replica that started without entries has no state from the previous program.
+	if defaultMayRise && r.group.ID != raft.DefaultGroup && !u.startedEmpty {
+		own = u.ownObstacle()
+		if u.isHeld() && r.stopErr == nil {
+			own = obstacleHeld
+		}
+	}
+	if own != u.readiness.published {
+		u.readiness.published = own
+		r.shared.obstacles.set(r.group.ID, own)
+	}
+}
+
+func (o *groupObstacles) set(group raft.GroupID, own obstacle) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	switch {
+	case own == obstacleNone:
+		delete(o.groups, group)
+	case o.groups == nil:
+		o.groups = map[raft.GroupID]obstacle{group: own}
+	default:
+		o.groups[group] = own
+	}
+}
+
+// describeFirst describes the most serious obstacle, or returns "".
+func (o *groupObstacles) describeFirst() string {
+	// Ask this first: a group publishes its obstacle before it counts as open.
+	if o.unopened != nil {
+		if group := o.unopened(); group != 0 {
+			return fmt.Sprintf("in group %d, its replica is not open, so its program is not checked: open that group", group)
+		}
+	}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if len(o.groups) == 0 {
+		return ""
+	}
+	first := slices.MinFunc(slices.Collect(maps.Keys(o.groups)), func(a, b raft.GroupID) int {
+		return cmp.Or(cmp.Compare(o.groups[a], o.groups[b]), cmp.Compare(a, b))
+	})
+	return fmt.Sprintf("in group %d, %s", first, obstacleTexts[o.groups[first]])
+}
