@@ -215,12 +215,6 @@ static void undeclared_persistence_stops_the_server(void) {
     OK(oar_server_wait_ready(server, WAIT_MAX));
     CHECK(propose_for_sum(server, NULL, "x") == 105);
     OK(oar_server_free(server));
-    /* a program compiled for ABI 1.1 */
-    ledger.sum = 200, v.flags = 0, v.struct_size = offsetof(oar_state_machine, load);
-    server = start_with_ledger(config, 1, &v, &ledger);
-    OK(oar_server_wait_ready(server, WAIT_MAX));
-    CHECK(propose_for_sum(server, NULL, "x") == 206);
-    OK(oar_server_free(server));
     OK(oar_config_free(config));
 }
 

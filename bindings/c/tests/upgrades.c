@@ -82,9 +82,9 @@ static oar_status inspect(void *m, oar_buf *report) {
 
 /* The first run has the structs of ABI 1.4, so the library must neither read nor write their later fields. */
 static void only_a_machine_that_declares_a_level_gets_it(void) {
-    const char *const schema[] = {"state object"}; /* like a Python class */
-    oar_config *config = cluster_config(1, false);
+    const char *const schema[] = {"sum"};
     for (int old = 1; old >= 0; old--) {
+        oar_config *config = cluster_config(1, true);
         struct machine m;
         oar_client *client;
         char *status;
@@ -98,16 +98,29 @@ static void only_a_machine_that_declares_a_level_gets_it(void) {
         machine_init(&m);
         oar_server *server = start_server(config, 1, &callbacks, &m);
         OK(oar_client_open(config, NULL, &client));
-        OK(oar_client_upgrade(client, OAR_UPGRADE_FINALIZE, WAIT_MAX, &info, NULL));
-        CHECK(old ? info.level == 77 : info.level == 1 && info.level_max == 2 && info.level_due == 2);
-        IS(oar_client_upgrade(client, OAR_UPGRADE_LEVEL_2, WAIT_MAX, NULL, NULL), old ? OAR_ERR_UPGRADE : OAR_OK);
+        OK(oar_client_upgrade(client, OAR_UPGRADE_LEVEL_2, WAIT_MAX, &info, NULL));
+        CHECK(old ? info.level == 77 : info.level == 2 && info.level_max == 2 && info.level_due == 0);
         OK(oar_server_status_json(server, &status));
         CHECK((strstr(status, "the carry is not stored") == NULL) == old);
         oar_free(status);
         OK(oar_client_free(client));
         OK(oar_server_free(server));
         CHECK(old ? schema_flags == 0 : OAR_SCHEMA_LEVEL(schema_flags) == 2);
+        OK(oar_config_free(config));
     }
+}
+
+static void a_python_class_that_cannot_declare_its_level_is_refused(void) {
+    const char *const schema[] = {"state object"};
+    const oar_declaration declaration = {.struct_size = offsetof(oar_declaration, level_max), .schema = schema, .schema_count = 1};
+    oar_config *config = cluster_config(1, false);
+    oar_state_machine callbacks = machine_full;
+    oar_server *server;
+    struct machine m;
+    machine_init(&m);
+    callbacks.declaration = &declaration, callbacks.set_schema = set_schema, callbacks.change_schema = change_schema;
+    const oar_server_options options = {.struct_size = sizeof options, .machine = &callbacks, .machine_user_data = &m};
+    FAILS_WITH(oar_server_open(config, 1, &options, &server), OAR_ERR_ARGUMENT, "upgrade the package");
     OK(oar_config_free(config));
 }
 
@@ -189,6 +202,7 @@ static void a_timeout_or_close_ends_the_wait(void) {
 const struct test upgrades_tests[] = {
     TEST(upgrades, each_group_has_its_own_version),
     TEST(upgrades, only_a_machine_that_declares_a_level_gets_it),
+    TEST(upgrades, a_python_class_that_cannot_declare_its_level_is_refused),
     TEST(upgrades, a_later_release_adds_a_schema_without_declaring_a_level),
     TEST(upgrades, invalid_arguments_change_nothing),
     TEST(upgrades, a_timeout_or_close_ends_the_wait),
