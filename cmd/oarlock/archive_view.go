@@ -30,7 +30,7 @@ type timedSetsLoader func(time.Time) ([]backup.ShardSet, error)
 // openArchive returns an archive, and the point that the flags select. A shard's name stands for the group that it had
 // at the time of --until, so that the shards of a deleted set have names too.
 func (f *backupFlags) openArchive(ctx context.Context, location string) (store archive.Store, at archive.Point, load setsLoader, err error) {
-	until, err := parseUntilTo(f.notes(), f.until)
+	until, err := parseUntil(f.until)
 	if err == nil {
 		store, at, err = openPoint(location, until)
 	}
@@ -78,7 +78,7 @@ func readArchivedSets(ctx context.Context, store archive.Store, at time.Time) ([
 	return machine.State().BackupSets(), nil
 }
 
-// showArchive prints what each group of an archive can restore. In a terminal, it sums up the shards.
+// showArchive prints what each group of an archive can restore. It sums up the shards.
 func (f *backupFlags) showArchive(info archive.Info, load setsLoader, loadAt timedSetsLoader, verified bool) (err error) {
 	groups := append([]archive.Info{info}, info.Others...)
 	for i := range groups {
@@ -88,21 +88,22 @@ func (f *backupFlags) showArchive(info archive.Info, load setsLoader, loadAt tim
 	var sets []backup.ShardSet
 	isCatalog := func(g archive.Info) bool { return g.Group == catalog.Group && g.Application == catalog.Application }
 	at := slices.IndexFunc(groups, isCatalog)
-	if at >= 0 && (f.json || outputIsTerminal()) {
+	if at >= 0 {
 		if sets, err = load(); err != nil {
 			fmt.Fprintf(stderr, "warning: the names of the shards are unknown: %v\n", err)
 		}
 	}
-	chosen := slices.IndexFunc(groups, func(g archive.Info) bool { return g.Group == f.group.id })
-	if chosen < 0 && f.showsOneGroup() {
-		return fmt.Errorf("the archive does not hold group %d", f.group.id)
-	} else if chosen >= 0 && (f.showsOneGroup() || at > 0 && outputIsTerminal()) {
+	if f.group.isSet() {
+		chosen := slices.IndexFunc(groups, func(g archive.Info) bool { return g.Group == f.group.id })
+		if chosen < 0 {
+			return fmt.Errorf("the archive does not hold group %d", f.group.id)
+		}
 		groups = groups[chosen : chosen+1]
 	}
 	switch {
 	case f.json:
 		return printJSON(archiveObject(groups, sets, verified))
-	case at > 0 && outputIsTerminal() && chosen < 0:
+	case at > 0 && !f.group.isSet():
 		return errors.Join(printArchives(groups[:at], verified), printArchivedSets(groups[0], groups[at:], sets, loadAt))
 	}
 	return printArchives(groups, verified)
@@ -124,7 +125,7 @@ func printArchive(info archive.Info, verified bool) error {
 	if info.Group != raft.DefaultGroup || len(info.Others) > 0 {
 		fmt.Fprintf(w, "group\t%d\n", info.Group)
 	}
-	if info.Group > catalog.Group && outputIsTerminal() {
+	if info.Group > catalog.Group {
 		for _, name := range namesIn(fmt.Sprintf("group %d", info.Group)) {
 			fmt.Fprintf(w, "shard\t%s\n", name)
 		}

@@ -64,8 +64,8 @@ func newBackup() *cobra.Command {
 			"backed up fails the command, unless you pass --partial.\n\n" +
 			"A backup contains all of the cluster's data, unencrypted. Encrypt it with a tool of your choice:\n" +
 			"  oarlock backup CONFIG - | age -r RECIPIENT >FILE\n\n" +
-			"With --info and --check, FILE can also be an archive: a directory or s3://BUCKET/PREFIX. A terminal\n" +
-			"shows one line for each of its shard sets, and --group SET/NUMBER shows one shard.\n\n" +
+			"With --info and --check, FILE can also be an archive: a directory or s3://BUCKET/PREFIX. Each of its\n" +
+			"shard sets takes one line, and --group SET/NUMBER shows one shard.\n\n" +
 			restoreHelp,
 		Args: func(c *cobra.Command, given []string) error {
 			if (f.check || f.info || f.archive != "") && len(given) > 1 {
@@ -118,21 +118,6 @@ func (f *backupFlags) run(c *cobra.Command, given []string) error {
 	}
 	warnOfVerb(c, file)
 	return takeBackup(c.Context(), path, file, *f)
-}
-
-// notes returns the destination of remarks that are not warnings. Outside a terminal, --check and --info drop them,
-// because cron sends mail about any output on standard error. A script that reads the text with 2>&1 gets them.
-func (f *backupFlags) notes() io.Writer {
-	wanted := stderrIsTerminal() || outputsShareAPipe() && !f.json
-	if (f.check || f.info) && !wanted {
-		return io.Discard
-	}
-	return stderr
-}
-
-// showsOneGroup reports whether --group limits a description. With an id, piped text has all groups, as in 0.3.0.
-func (f *backupFlags) showsOneGroup() bool {
-	return f.group.shard != "" || f.group.isSet() && (f.json || f.until != "")
 }
 
 // takeBackup writes a backup to a file, or to standard output.
@@ -269,7 +254,7 @@ func (f *backupFlags) readInfo(path string, until config.RestoreOptions) (info b
 
 // describeBackup prints the metadata of a backup. With --check, it first verifies the whole file.
 func describeBackup(path string, f backupFlags) error {
-	until, err := parseUntilTo(f.notes(), f.until)
+	until, err := parseUntil(f.until)
 	if err != nil {
 		return err
 	}
@@ -281,11 +266,11 @@ func describeBackup(path string, f backupFlags) error {
 		f.start = readBackupStart(path, f.check)
 	}
 	defer warnOfShards(info.LacksShards || f.start != nil && f.start.lacksShards)
-	if f.start != nil {
-		defer f.start.printLevel(f.notes())
+	if f.start != nil && f.start.err != nil {
+		fmt.Fprintf(stderr, "warning: cannot read the backup's level of rules: %v\n", f.start.err)
 	}
 	nameShardsOf(info.Shards)
-	if !f.showsOneGroup() {
+	if !f.group.isSet() {
 		return f.print(info)
 	}
 	if f.group.shard != "" {
@@ -309,6 +294,9 @@ func describeBackup(path string, f backupFlags) error {
 
 func (f *backupFlags) print(info backup.Info) error {
 	if !f.json {
+		if f.start != nil {
+			defer f.start.printLevel()
+		}
 		return printBackup(info, f.check)
 	}
 	view := backupObject(info, f.check)
@@ -321,7 +309,7 @@ func (f *backupFlags) print(info backup.Info) error {
 func warnOfShards(lacksShards bool) {
 	if lacksShards {
 		fmt.Fprintln(stderr, "warning: the backup holds only group 1, and lacks the shards of its cluster; "+
-			"to include them, run `oarlock backup` of version 0.3.0 or later, without --group")
+			"to include them, take a new backup, without --group")
 	}
 }
 
@@ -381,15 +369,13 @@ func (s *backupStart) isCertain() bool {
 	return s.err == nil && (s.complete || s.level == wire.LevelMax)
 }
 
-// printLevel does not add the level to the table, because scripts parse that.
-func (s *backupStart) printLevel(notes io.Writer) {
+// printLevel prints nothing if the level could not be read.
+func (s *backupStart) printLevel() {
 	switch {
-	case s.err != nil:
-		fmt.Fprintf(stderr, "warning: cannot read the backup's level of rules: %v\n", s.err)
 	case s.isCertain():
-		fmt.Fprintf(notes, "the backup has level %d of oarlock's rules\n", s.level)
-	default:
-		fmt.Fprintf(notes, "the backup has at least level %d of oarlock's rules\n", s.level)
+		fmt.Fprintf(stdout, "the backup has level %d of oarlock's rules\n", s.level)
+	case s.err == nil:
+		fmt.Fprintf(stdout, "the backup has at least level %d of oarlock's rules\n", s.level)
 	}
 }
 

@@ -48,7 +48,7 @@ func TestRecoveryEndsWithTheStepsForANewerSource(t *testing.T) {
 	c.stop()
 
 	result, _ := c.recoverToNewFile("--compare", newer, stale)
-	require.Contains(t, result.succeeds(t), "create a new cluster from it: oarlock init CONFIG", "scripts read this line")
+	require.Contains(t, result.succeeds(t), "create a new cluster from it: oarlock init CONFIG")
 	require.Regexp(t, `lacks writes .* instead:\n.*newer\.backup'?\n$`, result.stderr)
 	result, _ = c.recoverToNewFile("--compare", newer, c.dataDir(1))
 	result.succeeds(t)

@@ -135,13 +135,6 @@ func printRecovered(out io.Writer, r *offline.Recovery, info backup.Info, file s
 		fmt.Fprintf(out, "`oarlock init --from-backup` needs group 1; the application must read the state of group %d "+
 			"from the file with server.Replay, or restore the file into a separate, empty store with server.Restore\n", first.Group)
 	default:
-		partial := len(info.Missing) > 0
-		advice := restoreAdvice(r, file, partial)
-		if command := initCommand(file, partial); advice != command && !outputIsTerminal() { // Scripts may read the command.
-			fmt.Fprintf(out, "create a new cluster from it: %s\n", command)
-			fmt.Fprintf(stderr, "note: `oarlock init` is for servers without a list; for these servers, instead %s\n", advice)
-			return
-		}
-		fmt.Fprintf(out, "create a new cluster from it: %s\n", advice)
+		fmt.Fprintf(out, "create a new cluster from it: %s\n", restoreAdvice(r, file, len(info.Missing) > 0))
 	}
 }

@@ -215,8 +215,8 @@ func TestAddressNeverLeadsIntoAnotherHistoryOrCluster(t *testing.T) {
 		}
 	}
 	recovered := oarlock(t, "recover", c.data(1), "--to", filepath.Join(t.TempDir(), "b"), "--confirm", c.name)
-	require.Contains(t, recovered.succeeds(t), "create a new cluster from it: oarlock init CONFIG", "scripts read this line")
-	require.Regexp(t, "(?s)for these servers, instead .*as restore.backup", recovered.stderr)
+	require.Regexp(t, "(?s)create a new cluster from it: take these steps:.*as restore.backup", recovered.succeeds(t))
+	require.NotContains(t, recovered.stdout+recovered.stderr, "oarlock init")
 	require.NotContains(t, oarlock(t, "status", c.data(1)).stderr, "oarlock node")
 
 	unmounted.start(1)

@@ -50,13 +50,6 @@ func outputIsTerminal() bool { return isTerminal(os.Stdout) }
 
 func stderrIsTerminal() bool { return isTerminal(os.Stderr) }
 
-// outputsShareAPipe reports whether standard output and standard error are the same pipe.
-func outputsShareAPipe() bool {
-	first, firstErr := os.Stdout.Stat()
-	second, secondErr := os.Stderr.Stat()
-	return firstErr == nil && secondErr == nil && first.Mode().Type() == os.ModeNamedPipe && os.SameFile(first, second)
-}
-
 // shareStreams gives a child process the standard streams. The child writes to them directly, so its output is not escaped.
 func shareStreams(child *exec.Cmd) (outputIsTerminal bool) {
 	child.Stdin, child.Stdout, child.Stderr = os.Stdin, os.Stdout, os.Stderr

@@ -192,11 +192,10 @@ func TestArchivedShardsAreSummedUpAndChosenByName(t *testing.T) {
 		require.Equal(t, current[2], one.Groups[0].Group)
 		oarlock(t, "backup", "--check", source, "--group", "users/3").fails(t, exitFailed, "users/0 to users/2")
 		oarlock(t, "backup", "--check", source, "--group", "7", "--json").fails(t, exitFailed, "does not hold group 7")
-		require.Equal(t, oarlock(t, "backup", "--info", source), oarlock(t, "backup", "--info", source, "--group", "7"))
+		oarlock(t, "backup", "--info", source, "--group", "7").fails(t, exitFailed, "does not hold group 7")
 	}
 	require.Equal(t, former[2], describe("--from-archive", dir, file+"2", "--group", "users/2", "--until", formatExactTime(before)).Groups[0].Group)
-	require.Equal(t, 8, strings.Count(oarlock(t, "backup", "--info", dir).succeeds(t), "\nstored "))
-	shown, _ := inTerminal(t, c, "backup --info", dir)
+	shown := oarlock(t, "backup", "--info", dir).succeeds(t)
 	common := regexp.MustCompile(`\nusers +3 .* (\S+) to (\S+)`).FindStringSubmatch(shown)
 	require.Len(t, common, 3, shown)
 	for _, at := range common[1:] {

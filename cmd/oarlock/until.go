@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"io"
 	"regexp"
 	"slices"
 	"strconv"
@@ -25,10 +24,7 @@ var untilTime = regexp.MustCompile(`^(\d{4}-\d\d-\d\d)[T ](\d?\d:\d\d)(:\d\d(?:[
 // parseUntil parses --until, which is a log index, a time, or an age such as "10m ago".
 // If it interprets a time as local time, it prints the result,
 // because the user may have meant the zone of another machine.
-func parseUntil(text string) (config.RestoreOptions, error) { return parseUntilTo(stderr, text) }
-
-// parseUntilTo is like parseUntil, but prints to notes.
-func parseUntilTo(notes io.Writer, text string) (o config.RestoreOptions, err error) {
+func parseUntil(text string) (o config.RestoreOptions, err error) {
 	if text == "" {
 		return o, nil
 	}
@@ -42,7 +38,7 @@ func parseUntilTo(notes io.Writer, text string) (o config.RestoreOptions, err er
 			return o, withCode(exitUsage, fmt.Errorf("--until: %w", err))
 		}
 		o.UntilTime = time.Now().Add(-d).Truncate(time.Millisecond)
-		fmt.Fprintf(notes, "--until is %s by this machine's clock; pass that time if you repeat the command\n", formatExactTime(o.UntilTime))
+		fmt.Fprintf(stderr, "--until is %s by this machine's clock; pass that time if you repeat the command\n", formatExactTime(o.UntilTime))
 		return o, nil
 	}
 	var local bool
@@ -50,7 +46,7 @@ func parseUntilTo(notes io.Writer, text string) (o config.RestoreOptions, err er
 		return o, withCode(exitUsage, fmt.Errorf("--until %q %w", text, err))
 	}
 	if zone, offset := o.UntilTime.Zone(); local && offset != 0 {
-		fmt.Fprintf(notes, "--until has no zone, so it is this machine's time (%s): %s\n", zone, formatExactTime(o.UntilTime))
+		fmt.Fprintf(stderr, "--until has no zone, so it is this machine's time (%s): %s\n", zone, formatExactTime(o.UntilTime))
 	}
 	return o, nil
 }
