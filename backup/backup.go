@@ -111,7 +111,7 @@ type descriptionFrame struct {
 	Snapshot    []byte     `msgpack:"snapshot"` // a snapshot description, as in docs/reference/formats.md
 	Last        uint64     `msgpack:"last"`
 	Times       [][2]int64 `msgpack:"times,omitempty"`   // index, and nanoseconds since 1970, UTC
-	Moments     []byte     `msgpack:"moments,omitempty"` // see EncodeMoments; readers that support this field ignore Times
+	Moments     []byte     `msgpack:"moments,omitempty"` // see EncodeMoments; if it is set, Times is ignored
 	Padding     []byte     `msgpack:"padding,omitempty"` // fills the space that CreateFileFromState has reserved
 }
 

@@ -3,6 +3,7 @@ package backup
 import (
 	"encoding/binary"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/oarlock/oarlock/raft"
@@ -98,21 +99,16 @@ func roundUp(t time.Time) time.Time { return t.Add(time.Millisecond - 1).Truncat
 // coarseInterval is how often release 0.2.0 recorded a Moment. It is also the accuracy of that release's restores by time.
 const coarseInterval = 10 * time.Second
 
-// encodeTimes returns the Moments in the two encodings that descriptionFrame stores. Release 0.2.0 reads only the coarse
-// form: pairs of index and nanoseconds since 1970.
+// encodeTimes returns the Moments in one of the two encodings that descriptionFrame stores. The coarse one, pairs of index and
+// nanoseconds since 1970, keeps the times unrounded if release 0.2.0 has recorded all of them.
 func encodeTimes(all []Moment) (coarse [][2]int64, exact []byte) {
-	hasExact := false
-	for k, m := range all {
-		hasExact = hasExact || !m.Until.IsZero()
-		inner := k > 0 && k+1 < len(all) && !m.Until.IsZero()
-		if !inner || !all[k+1].Time.Truncate(coarseInterval).Equal(m.Time.Truncate(coarseInterval)) {
-			coarse = append(coarse, [2]int64{int64(m.Index), m.Time.UnixNano()})
-		}
+	if slices.ContainsFunc(all, func(m Moment) bool { return !m.Until.IsZero() }) {
+		return nil, EncodeMoments(all)
 	}
-	if hasExact {
-		exact = EncodeMoments(all)
+	for _, m := range all {
+		coarse = append(coarse, [2]int64{int64(m.Index), m.Time.UnixNano()})
 	}
-	return coarse, exact
+	return coarse, nil
 }
 
 func decodeTimes(coarse [][2]int64, exact []byte) ([]Moment, error) {

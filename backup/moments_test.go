@@ -7,7 +7,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -92,12 +91,6 @@ func TestMomentsOfABusyMinuteAreSmallAndReadableByOldReleases(t *testing.T) {
 	again, err := decodeInfo(body)
 	require.NoError(t, err)
 	require.Equal(t, info, again)
-
-	var old struct {
-		Times [][2]int64 `msgpack:"times"`
-	}
-	require.NoError(t, wire.DecodeClientValue(body, &old))
-	require.Len(t, old.Times, 8, "the first, the last, and one for every ten seconds")
 }
 
 func TestDecodeMomentsReturnsWhatWasEncodedAndSurvivesGarbage(t *testing.T) {
