@@ -290,38 +290,17 @@ def decode_records(records: int, count: int) -> list[tuple[bytes, Optional[bytes
     ]
 
 
-def warn_of_dropped_context(inherited: contextvars.Context) -> None:
-    """Logs a warning for the variables that have another value in the current context than in ``inherited``."""
-    names = []
+def warn_of_dropped_decimal_context(inherited: contextvars.Context) -> None:
+    """Logs a warning if the current decimal context calculates differently from that in ``inherited``."""
+    settings = ("prec", "rounding", "Emin", "Emax", "capitals", "clamp", "traps")
     for variable, value in inherited.items():
         if variable.name in ("current_context", "decimal_context") and isinstance(value, decimal.Context):  # In C and in Python.
-            _warn_of_decimal_context(value)
-        elif not _is_current(variable, value):
-            names.append(variable.name)
-    if names:
-        log.warning(
-            "the state machine ignores these context variables of the thread that started it: %s; if a method reads one, "
-            "set it in that method, or its results will differ from those of oarlock 0.4.0",
-            ", ".join(sorted(names)),
-        )
-
-
-def _is_current(variable: contextvars.ContextVar[Any], value: Any) -> bool:
-    try:
-        return variable.get() is value  # A comparison would run the application's code.
-    except LookupError:
-        return False
-
-
-def _warn_of_decimal_context(inherited: decimal.Context) -> None:
-    """Logs a warning if the current decimal context calculates differently from ``inherited``."""
-    own, settings = decimal.getcontext(), ("prec", "rounding", "Emin", "Emax", "capitals", "clamp", "traps")
-    if different := [name for name in settings if getattr(inherited, name) != getattr(own, name)]:
-        log.warning(
-            "the state machine ignores the decimal context of the thread that started it, which has another value of %s: "
-            "use decimal.localcontext in the methods that need it, or their results will differ from those of oarlock 0.4.0",
-            ", ".join(different),
-        )
+            if different := [name for name in settings if getattr(value, name) != getattr(decimal.getcontext(), name)]:
+                log.warning(
+                    "the state machine ignores the decimal context of the thread that started it, which has another value of %s: "
+                    "use decimal.localcontext in the methods that need it",
+                    ", ".join(different),
+                )
 
 
 class Worker(threading.Thread):
@@ -370,7 +349,7 @@ class Worker(threading.Thread):
         machine_threads.add(threading.get_ident())
         try:
             if self._kinds == MAIN_WORK:
-                warn_of_dropped_context(inherited)
+                warn_of_dropped_decimal_context(inherited)
             with collecting() as marked:
                 self._work_loop(marked)
         except BaseException:
