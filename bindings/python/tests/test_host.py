@@ -37,6 +37,42 @@ def test_a_server_keeps_its_files_after_chdir(tmp_path, monkeypatch, kind):
     assert os.listdir() == []
 
 
+PRIVATE_PARENT = """
+import os, sys, tempfile
+import oarlock
+from conftest import TIMEOUT, Counter, free_ports
+
+NOBODY = 65534
+os.chdir(sys.argv[1])
+config = oarlock.Config.generate(1, "data", free_ports(1))
+config["log.segment_bytes"] = "1MiB"
+
+def start():
+    config.write("cluster.toml")
+    oarlock.format("cluster.toml", 1)
+    return oarlock.Node("cluster.toml", 1, Counter())
+
+with start() as node:  # Load all modules, because another user may be unable to.
+    node.propose(b"1", TIMEOUT)
+    node.server.snapshot(TIMEOUT)
+    node.problems()
+os.seteuid(os.geteuid() or NOBODY)  # Root may search every directory.
+with tempfile.TemporaryDirectory(dir="/tmp") as parent:
+    os.chdir(tempfile.mkdtemp(dir=parent))
+    with start() as node:
+        os.chmod(parent, 0)
+        for _ in range(12):
+            node.propose(b"1" + b" " * 500_000, TIMEOUT)
+        node.server.snapshot(TIMEOUT)
+        print(node.problems())
+    os.chmod(parent, 0o700)
+"""
+
+
+def test_a_server_keeps_its_files_if_it_may_no_longer_search_their_parent(script):
+    assert script(PRIVATE_PARENT).communicate(timeout=2 * TIMEOUT) == ("[]\n", "")
+
+
 FORKS = """
 import contextlib, os, socket, sys, threading, warnings
 from pathlib import Path
@@ -112,16 +148,18 @@ def inheriting_threads(monkeypatch):
     monkeypatch.setattr(threading.Thread, "start", start_with_context)
 
 
-def test_a_warning_names_the_context_variables_that_a_state_machine_loses(serve, inheriting_threads, caplog):
-    def start():
-        contextvars.ContextVar("tenant").set("secret")
-        contextvars.ContextVar("rate", default=1).set(3)
-        contextvars.ContextVar("debug", default=False).set(False)
-        decimal.getcontext()
-        serve(Thirds()).query(b"", TIMEOUT)
+def test_a_state_machine_does_not_inherit_a_context_variable(serve, inheriting_threads):
+    tenant = contextvars.ContextVar("tenant", default=b"nobody")
 
-    contextvars.Context().run(start)
-    assert caplog.text.count("started it: rate, tenant; ") == 1 and "secret" not in caplog.text
+    class Tenants(Counter):
+        def query(self, request):
+            return tenant.get()
+
+    def start():
+        tenant.set(b"ada")
+        return serve(Tenants()).query(b"", TIMEOUT)
+
+    assert contextvars.Context().run(start) == b"nobody"
 
 
 @pytest.mark.parametrize("precision", [4, 28])
