@@ -267,7 +267,7 @@ func (s metricSink) collectFollowers(g *server.GroupStatus, id string) {
 	for _, p := range followerProgress(g) {
 		follower := strconv.FormatUint(uint64(p.ID), 10)
 		s.send(followerLag, entriesBehind(g, g.Next-1, p.Match), id, follower)
-		if p.Applied != 0 { // Leave out the lag of an old server, which reports no applied index.
+		if p.Applied != 0 { // Otherwise the follower has not reported its applied index to this leader.
 			s.send(followerApplyLag, entriesBehind(g, g.Commit, p.Applied), id, follower)
 		}
 		silence := p.Silent.Seconds()

@@ -305,7 +305,8 @@ func (c *closeSnapshot) finish(now time.Duration) {
 	c.ending = true
 	c.r.replay.flush(now, func(time.Duration) {
 		if c.r.wayBack.detached > c.r.snapshots.newestIndex {
-			c.r.wayBack.detach(0, func() { c.stop(c.skipped) }) // Remove the file, because release 0.3.0 would give it to the readers of a feed.
+			// The file may lack data, and a recovery from the stopped server would find it.
+			c.r.wayBack.detach(0, func() { c.stop(c.skipped) })
 		} else {
 			c.stop(c.skipped)
 		}

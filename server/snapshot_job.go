@@ -16,7 +16,7 @@ import (
 // snapshotOrigin describes a capture, for the decision whether the log points to its file.
 type snapshotOrigin struct {
 	optional bool                     // see snapshotter.suggest
-	found    *statemachine.Inspection // of the captured state; a pointer, because released programs may compare jobs
+	found    *statemachine.Inspection // of the captured state
 	logBytes int64                    // snapshotter.logBytes at the capture
 }
 

@@ -243,7 +243,7 @@ func TestLowDiskSpaceGivesUpTheOriginalResultsAndSaysSo(t *testing.T) {
 	})
 }
 
-// Release 0.3.0 would give such a snapshot to the readers of its feed.
+// A recovery from the stopped server would find such a snapshot.
 func TestCloseRemovesASnapshotThatLacksAField(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		_, m := startDropping(t)

@@ -133,9 +133,8 @@ func refuseOtherApplication(ctx context.Context, conf *config.Config, c *client.
 		"If that application understands the commands of the key-value store, add --any-application", appname.Describe(name)))
 }
 
-// confirmedApplication returns the name of the cluster's application, or "" for a server that is too old to report it. known is
-// false if neither the server's store nor a leader has confirmed the name: the server might be running the wrong program.
-// A witness reports no name.
+// confirmedApplication returns the name of the cluster's application. known is false if neither the server's store nor
+// a leader has confirmed the name: the server might be running the wrong program. A witness reports no name.
 func confirmedApplication(status client.Status) (name string, known bool) {
 	g, ok := inspect.FindGroup(status, raft.DefaultGroup)
 	if !ok || len(g.Applications) == 0 {

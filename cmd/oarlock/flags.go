@@ -50,9 +50,8 @@ func offersServers(c *cobra.Command) bool {
 	return os.Getenv(serversVariable) != "" && !c.Flag("config").Changed && !needsFile(c)
 }
 
-// warnOfHiddenConfig warns if path comes from $OARLOCK_CONFIG, and the default file may describe another cluster. A script
-// for 0.3.0 may export that variable for its own use, and still mean the default file. It also warns if either of them hides
-// $OARLOCK_SERVERS.
+// warnOfHiddenConfig warns if path comes from $OARLOCK_CONFIG, and the default file may describe another cluster. A shell
+// may still have the variable from work on another one. It also warns if either of them hides $OARLOCK_SERVERS.
 func warnOfHiddenConfig(c *cobra.Command, path string) {
 	if offersServers(c) && path != os.Getenv(serversVariable) && c.Flags().Arg(0) != path {
 		fmt.Fprintf(stderr, "warning: the command uses %s, and ignores $%s; pass -c with the one that you mean\n", path, serversVariable)

@@ -21,7 +21,7 @@ const statusJSONHelp = "--json prints an object with the list \"servers\". Each 
 	"  error         why the server does not answer; empty if it does\n" +
 	"  store         the id of the store that the server runs on\n" +
 	"  stopping      true: the server is shutting down\n" +
-	"  version       the server's oarlock version; empty if the server is too old to report it\n" +
+	"  version       the server's oarlock version\n" +
 	"  groups        the server's Raft groups: one, unless your application opens more\n" +
 	"  unopened      the ids of groups that the server has stored or is a member of, but has not opened;\n" +
 	"                absent if there are none\n" +
@@ -70,7 +70,7 @@ type serverView struct {
 	client.Profile
 	// Stopping is true while the server shuts down.
 	Stopping bool        `json:"stopping"`
-	Version  string      `json:"version"` // empty if the server is too old to report it
+	Version  string      `json:"version"`
 	Groups   []groupView `json:"groups"`
 	// Unopened lists the groups that the server should run, but has not opened.
 	Unopened []raft.GroupID `json:"unopened,omitempty"`
@@ -93,10 +93,10 @@ type groupView struct {
 	Removed bool          `json:"removed"`
 	Stopped string        `json:"stopped"` // why the replica has stopped; empty if it runs
 	Notes   []string      `json:"notes"`   // what is wrong, and what to do
-	// LastTerm is the term of the last log entry. Old servers report neither LastTerm nor Election.
+	// LastTerm is the term of the last log entry.
 	LastTerm raft.Term `json:"last_term,omitempty"`
 	Election string    `json:"election,omitempty"`
-	// Upgrade is the group's upgrade status. It is nil if the server is too old to report it, or is waiting for a snapshot.
+	// Upgrade is the group's upgrade status. It is nil if the server is waiting for a snapshot.
 	Upgrade     *upgradeView `json:"upgrade,omitempty"`
 	Quarantined bool         `json:"quarantined,omitempty"`
 	LastBackup  time.Time    `json:"last_backup,omitzero"`
@@ -116,7 +116,7 @@ func newStatusView(answers []inspect.Answer, conflicts map[inspect.ReplicaKey][]
 			continue
 		}
 		s.Stopping, s.Version = a.Status.Stopping, a.Status.Version
-		if !a.Status.Store.IsZero() { // Old servers do not report their store.
+		if !a.Status.Store.IsZero() { // A server that waits to join has no store yet.
 			s.Store = a.Status.Store.String()
 		}
 		s.Unopened = inspect.UnopenedGroups(a.Status, memberOf[a.ID])
@@ -131,8 +131,8 @@ func newStatusView(answers []inspect.Answer, conflicts map[inspect.ReplicaKey][]
 			if i == 0 { // The server's own problems are shown once, with its first group.
 				notes = append(notes, a.Status.Troubles...)
 			}
-			if g.Fenced != "" { // Older servers keep reporting the role and the leader that they had when they stopped.
-				g.Role, g.Leader = "stopped", 0
+			if g.Fenced != "" {
+				g.Role = "stopped"
 			}
 			s.Groups = append(s.Groups, groupView{
 				Group: g.Group, Role: g.Role, Term: g.Term, Leader: g.Leader, First: g.First, Next: g.Next, Commit: g.Commit, Applied: g.Applied,

@@ -82,8 +82,8 @@ func newDialerWith(conf *config.Config, files config.TLS) (func(context.Context,
 	}, nil
 }
 
-// withTLSVariables adds the environment variables that have supplied any of the files to an error. A script for 0.3.0 may
-// export them for another cluster.
+// withTLSVariables adds the environment variables that have supplied any of the files to an error. They may have been
+// exported for another cluster.
 func withTLSVariables(err error, files config.TLS) error {
 	var variables []string
 	for flag, file := range map[string]string{"tls-certificate": files.Certificate, "tls-key": files.Key, "tls-authorities": files.Authorities} {

@@ -75,8 +75,7 @@ func noteTwoLeaders(replicas []replicaAnswer, notes map[ReplicaKey][]string) {
 	var leaders []ReplicaKey
 	var named []string
 	for _, r := range replicas {
-		// In older versions, a stopped replica keeps reporting the role that it had when it stopped.
-		if r.Status.Role == raft.RoleLeader.String() && r.Status.Fenced == "" {
+		if r.Status.Role == raft.RoleLeader.String() {
 			leaders = append(leaders, r.ReplicaKey)
 			named = append(named, fmt.Sprintf("server %d in term %d", r.Server, r.Status.Term))
 		}

@@ -90,7 +90,7 @@ func GroupsByMember(answers []Answer) map[raft.ServerID][]raft.GroupID {
 }
 
 // UnopenedGroups returns the groups that a server has stored or is a member of, but has not opened. The server's own
-// list is not enough: servers older than 0.3.0 send none, and a server with a new disk has stored nothing.
+// list is not enough: a server with a new disk has stored nothing.
 func UnopenedGroups(s client.Status, memberOf []raft.GroupID) []raft.GroupID {
 	unopened := make(map[raft.GroupID]bool)
 	for _, id := range slices.Concat(s.UnopenedGroups, memberOf) {
@@ -112,8 +112,7 @@ func LeaderlessGroups(answers []Answer) (all, leaderless []raft.GroupID) {
 		all = append(all, UnopenedGroups(a.Status, memberOf[a.ID])...)
 		for _, g := range a.Status.Groups {
 			all = append(all, g.Group)
-			// Ignore a stopped replica, because in older versions it keeps reporting the last leader that it knew.
-			led[g.Group] = led[g.Group] || g.Leader != 0 && g.Fenced == ""
+			led[g.Group] = led[g.Group] || g.Leader != 0
 		}
 	}
 	slices.Sort(all)

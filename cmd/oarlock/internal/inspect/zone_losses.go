@@ -10,7 +10,7 @@ import (
 )
 
 // ZoneLosses returns what the loss of each zone would stop. o must cover all groups. It does not use the servers' own
-// results, which older servers lack, and which cover only each server's groups. It returns nil if the catalog could not be
+// results, which cover only each server's groups. It returns nil if the catalog could not be
 // read, or the servers have diverged.
 func (o Observation) ZoneLosses() []client.ZoneLoss {
 	if len(o.Conflicts) > 0 || o.Shards != nil && o.Shards.Failure != nil {

@@ -86,7 +86,7 @@ func addClientAddresses(conf *config.Config, asked raft.ServerID, from string, k
 	}
 }
 
-// fetchClientAddresses asks the server at --from for the client addresses of all members. An old server reports none.
+// fetchClientAddresses asks the server at --from for the client addresses of all members.
 func (r *Request) fetchClientAddresses(conf *config.Config) (map[raft.ServerID]string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), r.Timeout)
 	defer cancel()

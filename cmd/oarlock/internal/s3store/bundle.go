@@ -14,7 +14,7 @@ import (
 const bundleBytesMax = 4 << 20
 
 // withBundle makes a transport also trust the authorities in a PEM file, unless path is empty. An unusable file is reported
-// only if a certificate is refused: earlier releases ignored the variable, so it may be set wrongly where archives work.
+// only if a certificate is refused: the variable may be meant for another program, and be wrong where archives work.
 func withBundle(transport *http.Transport, path string) http.RoundTripper {
 	if path == "" {
 		return transport
