@@ -15,8 +15,7 @@ import (
 // A repair must know the groups of a store whose log cannot be opened, so they are recorded outside the log. Each has a
 // file of its own, so that recording one group does not rewrite the others.
 
-// HasSeveralGroups reports whether the store has had a group other than the default group. Release 0.2.0 reads the same
-// marker file, and refuses to repair such a store.
+// HasSeveralGroups reports whether the store has had a group other than the default group.
 func (d Dir) HasSeveralGroups() (bool, error) { return exists(d.Path(GroupsName)) }
 
 // groupsMu prevents groups that are opened concurrently from writing the marker file GroupsName at the same time.

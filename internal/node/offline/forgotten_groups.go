@@ -41,7 +41,7 @@ func (s *Stopped) addForgottenGroups() {
 func (s *Stopped) isForgotten() bool { return slices.Contains(s.forgotten, s.Group) }
 
 // judgeForgottenCopies treats a copy that has only snapshots like one whose log does not open, unless an intact log is as new.
-// The copy then only lends its snapshots, because scripts rely on a recovery from intact logs to succeed.
+// The copy then only lends its snapshots, because a recovery from intact logs must succeed.
 func judgeForgottenCopies(copies []*Stopped) []*Stopped {
 	for _, s := range copies {
 		isCovered := slices.ContainsFunc(copies, func(o *Stopped) bool { return o.stored.EndIntact && !s.NewerThan(o) })

@@ -33,7 +33,6 @@ type Readiness struct {
 	// Waiting is called with each new reason why the servers are not ready, once Wait has run for waitQuietTime.
 	Waiting func(reason error)
 
-	checked  *sync.Map // the groups for which Wait has requested a state check because of unchecked entries
 	compared *sync.Map // from a group whose builds differ to whether a new state check has succeeded
 	// patientUntil is when Wait stops waiting for links that are too new to count in the verdict.
 	patientUntil time.Time
@@ -90,7 +89,7 @@ const waitQuietTime = 2 * time.Second
 // Wait waits until all servers are ready in two checks that are at least an election timeout apart. One check is not
 // enough, because a process that has just received SIGTERM keeps answering for a moment.
 func (r Readiness) Wait(ctx context.Context) ([]ReadyMember, error) {
-	r.checked, r.compared, r.patientUntil = new(sync.Map), new(sync.Map), time.Now().Add(r.Timeout/2)
+	r.compared, r.patientUntil = new(sync.Map), time.Now().Add(r.Timeout/2)
 	r.passes = make(groupPasses)
 	return r.awaitTwoChecks(ctx, func() ([]ReadyMember, *notReadyError) {
 		r.Follow(ctx, true) // A server announces its client address only once it runs.
@@ -359,8 +358,6 @@ func (r Readiness) checkMember(ctx context.Context, at *LeaderReport, m raft.Mem
 				"if its disk was lost, run `oarlock member replace %s %d`", status.Store, m.Store, r.targetArgs(at.Group.Group), m.ID)
 		case !open:
 			return notReady("has not opened the group", ": its application must open the group after every start")
-		case group.Checks.ReplayUnchecked != "" && at.Status.Version != status.Version && r.requestCheck(ctx, group.Group):
-			// Ask for the status again.
 		case j.Gate != fitness.Proceed:
 			_, why := notReady(j.GateReason, "%s", r.explain(group))
 			why.permanent = j.Gate == fitness.Stop
@@ -376,14 +373,6 @@ func (r Readiness) checkMember(ctx context.Context, at *LeaderReport, m raft.Mem
 			return one, why
 		}
 	}
-}
-
-// requestCheck runs one state check for each group, and reports whether this call has run it. A server with a new program
-// asks for that check itself, but a leader of 0.5.0 may postpone it for minutes. If the check fails, for example because
-// this client lacks the right, the server's status still names the unchecked entries.
-func (r Readiness) requestCheck(ctx context.Context, group raft.GroupID) bool {
-	_, repeated := r.checked.LoadOrStore(group, true)
-	return !repeated && r.runCheck(ctx, group)
 }
 
 // explain returns the details and the advice for a replica that is not ready, to be appended to the reason.
