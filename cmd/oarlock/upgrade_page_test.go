@@ -12,11 +12,9 @@ import (
 	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
-// bankCluster starts the cluster that the pages on upgrades assume: version 1 of the bank, not finalized, with one euro.
+// bankCluster starts the cluster that the pages on upgrades assume: version 1 of the bank, with one euro.
 const bankCluster = `export BANK_MEMBERS=1@127.0.0.1:$port,2@127.0.0.1:$((port + 1)),3@127.0.0.1:$((port + 2))
-export BANK_SETTINGS=settings.toml OARLOCK_CONFIG=data/1
-cluster=bank
-printf '[upgrade]\nmanual_finalize = true\n' >settings.toml
+export OARLOCK_CONFIG=data/1
 for id in 1 2 3; do bank-v1 node $id 2>>server-$id.log & echo $! >server-$id.pid; done
 until [ -e data/1/cluster.toml ]; do sleep 0.1; done
 oarlock member wait
@@ -40,7 +38,7 @@ func TestCommandsOfTheUpgradePagePrintWhatThePageShows(t *testing.T) {
 		out, err := exec.Command("go", "build", "-o", filepath.Join(programs, "bank-"+version), "../../examples/upgrade/"+version).CombinedOutput()
 		require.NoError(t, err, "%s", out)
 	}
-	blocks := shellBlock.FindAllStringSubmatch(readPage(t, "reference/upgrade-notes", port)+readPage(t, "build/upgrade-application", port), -1)
+	blocks := shellBlock.FindAllStringSubmatch(readPage(t, "operate/upgrades", port)+readPage(t, "build/upgrade-application", port), -1)
 	require.NotEmpty(t, blocks)
 	setup := fmt.Sprintf("PATH='%s':$PATH port=%d\n", programs, port)
 	// The bank is a Model, so its saved state must also be readable as text.

@@ -11,7 +11,7 @@ from ._errors import UsageError
 
 
 class UpgradeAction(enum.IntEnum):
-    """What ``Client.upgrade`` does. docs/reference/upgrade-notes.md describes the procedures."""
+    """What ``Client.upgrade`` does. docs/operate/upgrades.md describes the procedures."""
 
     SHOW = 0
     """Changes nothing."""
