@@ -46,8 +46,9 @@ type timedMachine[S, C, R any] struct{ *modelMachine[S, C, R] }
 
 // Apply implements StateMachine.
 func (m timedMachine[S, C, R]) Apply(entry Entry) []byte {
-	m.Expire(entry.Index, entry.Time)
-	return m.modelMachine.Apply(entry)
+	m.readyFor(entry)
+	m.expire(entry.Index, entry.Time)
+	return m.execute(entry)
 }
 
 // NextDue implements statemachine.Scheduled.
@@ -55,6 +56,11 @@ func (m timedMachine[S, C, R]) NextDue() (nanos int64, ok bool) { return m.ready
 
 // Expire implements statemachine.Scheduled.
 func (m timedMachine[S, C, R]) Expire(index uint64, nanos int64) {
+	m.lookForServer()
+	m.expire(index, nanos)
+}
+
+func (m timedMachine[S, C, R]) expire(index uint64, nanos int64) {
 	m.ready().Expire(nanos, func(field int, key string) {
 		m.state.Fire(field, key, func() { m.model.onTimer[field](m.state.Modify().(S), Entry{Index: index, Time: nanos}, key) })
 	})

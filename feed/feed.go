@@ -56,7 +56,7 @@ func (k Kind) String() string {
 // Item is one element of a feed. Indexes have gaps, because not every log entry is an item.
 type Item struct {
 	// Entry is what the state machine received: Index, Term, Time and Command. Only KindCommand has a Command. You may
-	// keep it, but must not modify it.
+	// keep it, but must not modify it. A feed does not record levels, so Level is the highest of this library.
 	statemachine.Entry
 	Kind Kind
 	// Chain is a hash of the log up to and including Index. See Options.Chain.

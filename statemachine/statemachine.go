@@ -69,7 +69,7 @@ type Entry struct {
 	// that you need to retain.
 	Command []byte
 	// Level is the level of oarlock's own rules at this entry. It is at least 1, or 0 if no server has made the entry.
-	// Applications do not need it, but a state machine that contains an oarlock.Model must pass the entry on with it. It is
+	// Applications do not need it, but a state machine that contains an oarlock.Model should pass it on. It is
 	// left out when an Entry is stored in a model, or encoded as JSON or MessagePack.
 	Level uint64 `json:"-" msgpack:"-"`
 }

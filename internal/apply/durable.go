@@ -58,7 +58,8 @@ func (a *Applier) runTransaction() error {
 	a.transaction.collected = false
 	a.secureFeedMarks()
 	defer PinThread(a.durable)()
-	err := a.durable.ApplyDurable(a.entries, a.results, uint64(a.index), a.transaction.collect)
+	var err error
+	AtLevel(a.Rules().Level, func() { err = a.durable.ApplyDurable(a.entries, a.results, uint64(a.index), a.transaction.collect) })
 	if err == nil && !a.transaction.collected {
 		err = errChangesNotCalled
 	}

@@ -252,6 +252,7 @@ func All(ctx context.Context, open func() *Reader) iter.Seq2[feed.Item, error] {
 		for {
 			items, err := r.Next(ctx)
 			for k := 0; k < len(items) && ctx.Err() == nil; k++ {
+				items[k].Level = wire.LevelMax // See feed.Item.
 				if !yield(items[k], nil) {
 					return
 				}

@@ -52,7 +52,7 @@ func (s *State) requireSchema() error {
 	if !s.HasTables() {
 		subject = "an atomic model"
 	}
-	if s.isLegacy() {
+	if s.cannotHaveSchema() {
 		return errors.New(subject + " needs a finalized group: run `oarlock upgrade finalize`")
 	}
 	return errors.New(subject + " needs a schema, but the group has none: `oarlock status` names the cause")

@@ -85,9 +85,14 @@ func (m *subject) activate(next groupRules, e statemachine.Entry) error {
 		}
 	}
 	err := m.tell(groupRules{m.rules.version, next.schema})
+	e.Level = m.level()
 	for v, ok := m.machine.(statemachine.Versioned); ok && err == nil && m.rules.version < next.version; {
 		to := m.rules.version + 1
-		if err = m.callUnderRules(fmt.Sprintf("Migrate to version %d", to), func() error { return v.Migrate(to, e) }); err == nil {
+		migrate := func() (err error) {
+			apply.AtLevel(e.Level, func() { err = v.Migrate(to, e) })
+			return err
+		}
+		if err = m.callUnderRules(fmt.Sprintf("Migrate to version %d", to), migrate); err == nil {
 			err = m.tell(groupRules{to, next.schema})
 		}
 	}

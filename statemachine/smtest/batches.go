@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
@@ -98,10 +99,11 @@ func (s *suite) nextBatch(r *rand.Rand, from int) []step {
 }
 
 func (m *subject) applyBatch(batcher statemachine.BatchApplier, batch []step, want *recording) error {
-	entries, results := newBatchArgs(batch)
+	entries, results := m.newBatchArgs(batch)
 	what := fmt.Sprintf("ApplyBatch of %d commands from %s", len(batch), batch[0])
 	m.suite.recordCall(what)
-	if err := catchPanic(what, func() { batcher.ApplyBatch(entries, results) }); err != nil {
+	call := func() { batcher.ApplyBatch(entries, results) }
+	if err := catchPanic(what, func() { apply.AtLevel(m.level(), call) }); err != nil {
 		return err
 	}
 	m.now = batch[len(batch)-1].entry.Time
@@ -109,11 +111,11 @@ func (m *subject) applyBatch(batcher statemachine.BatchApplier, batch []step, wa
 }
 
 // newBatchArgs creates the slices for one batch call. They are valid only until that call returns.
-func newBatchArgs(batch []step) ([]statemachine.Entry, [][]byte) {
+func (m *subject) newBatchArgs(batch []step) ([]statemachine.Entry, [][]byte) {
 	entries, results := make([]statemachine.Entry, len(batch)), make([][]byte, len(batch))
 	for i, st := range batch {
 		entries[i] = st.entry
-		entries[i].Command = append([]byte{}, st.entry.Command...)
+		entries[i].Command, entries[i].Level = append([]byte{}, st.entry.Command...), m.level()
 	}
 	return entries, results
 }

@@ -70,7 +70,7 @@ func (m *subject) applyDurable(entries []statemachine.Entry, results [][]byte, t
 	defer apply.PinThread(m.durable)()
 	asked, returned := 0, false
 	then := make([][]byte, len(results))
-	err := m.durable.ApplyDurable(entries, results, through, func() []statemachine.Record {
+	collect := func() []statemachine.Record {
 		asked++
 		if returned {
 			panic("the changes callback was called after ApplyDurable had returned")
@@ -79,7 +79,9 @@ func (m *subject) applyDurable(entries []statemachine.Entry, results [][]byte, t
 			then[i] = bytes.Clone(r)
 		}
 		return changes
-	})
+	}
+	var err error
+	apply.AtLevel(m.level(), func() { err = m.durable.ApplyDurable(entries, results, through, collect) })
 	returned = true
 	if err != nil {
 		return err
@@ -198,7 +200,7 @@ func (m *subject) runNextTransaction(r *rand.Rand, here transactionBoundary) (tr
 		next.through = batch[len(batch)-1].entry.Index
 	}
 	changes := changeRecords(r, next.records)
-	entries, results := newBatchArgs(batch)
+	entries, results := m.newBatchArgs(batch)
 	what := fmt.Sprintf("ApplyDurable of %d commands through index %d", len(batch), next.through)
 	s.recordCall(what)
 	var failed error
@@ -336,7 +338,7 @@ func (s *suite) restoreAndCrash(stream []byte, to transactionBoundary, good, syn
 	}
 	old := transactionBoundary{steps: 1, through: s.script[0].entry.Index, records: map[string]string{"of before": "0"}}
 	result := make([][]byte, 1)
-	entries, _ := newBatchArgs(s.script[:1])
+	entries, _ := m.newBatchArgs(s.script[:1])
 	before := []statemachine.Record{{Key: []byte("of before"), Value: []byte("0")}}
 	if err := m.applyDurable(entries, result, old.through, before); err != nil {
 		return err

@@ -111,13 +111,16 @@ func (m *subject) poisonBytes(b []byte) {
 	}
 }
 
+// level returns the level of the entries that the state machine executes.
+func (m *subject) level() uint64 { return max(m.rules.schema.Level, 1) }
+
 // apply executes one step and returns a copy of its result.
 func (m *subject) apply(s step) ([]byte, error) {
 	command := s.String()
 	call := "Apply of " + command
 	m.suite.recordCall(call)
 	entry := s.entry
-	entry.Command = bytes.Clone(entry.Command)
+	entry.Command, entry.Level = bytes.Clone(entry.Command), m.level()
 	m.now = entry.Time
 	var result []byte
 	var failed error
@@ -128,7 +131,7 @@ func (m *subject) apply(s step) ([]byte, error) {
 			result = results[0]
 			return
 		}
-		result = m.machine.Apply(entry)
+		apply.AtLevel(entry.Level, func() { result = m.machine.Apply(entry) })
 	})
 	if err = errors.Join(err, withRule(ruleAtomicStorage, failed)); err != nil {
 		return nil, err

@@ -31,6 +31,7 @@ func requireGolden(t *testing.T, name, text string) {
 // describeRows returns the hashes and the snapshot of a table with the given rows, and a replica that has restored it.
 func describeRows[V any](t *testing.T, rows ...V) (string, *store[V]) {
 	s, restored := newStore[V]().put(t, rows...), newStore[V]()
+	require.NoError(t, s.activate(s.Schema()))
 	text := fmt.Sprintf("%016x the state\n", s.StateHash())
 	for _, item := range slices.Sorted(maps.Keys(s.TableHashes())) {
 		text += fmt.Sprintf("%016x %s\n", s.TableHashes()[item], item)
@@ -163,6 +164,8 @@ func rowsIn(snapshot []byte) []byte {
 func TestRowHasTheBytesOfTheSameStruct(t *testing.T) {
 	r := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
 	messages, structs := newStore[*pb.Card](), newStore[*plainCard]()
+	require.NoError(t, messages.activate(messages.Schema()))
+	require.NoError(t, structs.activate(structs.Schema()))
 	for range *rounds {
 		card := random[*pb.Card](r)
 		require.Equal(t, rowsIn(structs.put(t, plainCardOf(card)).save(t)), rowsIn(messages.put(t, card).save(t)), pb.Describe(card))

@@ -99,6 +99,7 @@ func TestKeysWithBoolsAndFloatsEqualTheGoldenFile(t *testing.T) {
 		Scores oarlock.Table[float64, int]
 	}
 	m := newMachine[state]()
+	m.announce(t)
 	require.NoError(t, m.write(func(s *state) {
 		for i, f := range []float64{math.NaN(), math.Inf(-1), -0.1, math.Copysign(0, -1), math.SmallestNonzeroFloat64, 0.1, math.Inf(1)} {
 			s.Ranks.Put(rank{i%2 == 1, float32(f)}, i)

@@ -23,6 +23,22 @@ const (
 	checksumBytes = 4
 )
 
+// goLevelMark and one byte may precede the state of a wrapped Model (design/levels.md#a-wrapped-model).
+const goLevelMark = "\xc1oarlock.level"
+
+// withoutGoLevel returns the state without that mark.
+func withoutGoLevel(state *io.SectionReader) (*io.SectionReader, error) {
+	var start [len(goLevelMark) + 1]byte
+	n, err := state.ReadAt(start[:], 0)
+	if err != nil && !errors.Is(err, io.EOF) {
+		return nil, err
+	}
+	if n < len(start) || !bytes.HasPrefix(start[:], []byte(goLevelMark)) {
+		return state, nil
+	}
+	return io.NewSectionReader(state, int64(n), state.Size()-int64(n)), nil
+}
+
 // A goTable is one table of a Model.
 type goTable struct {
 	path          string // the beginning of its lines

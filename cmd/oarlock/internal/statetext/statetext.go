@@ -25,6 +25,10 @@ var itemLimits = items.Limits{KeyBytesMax: math.MaxInt32, ValueBytesMax: math.Ma
 // Write writes the text of a state. It makes one write for each line, and holds only one row or value in memory. After an
 // error, the text is incomplete.
 func Write(to io.Writer, state *io.SectionReader) error {
+	state, err := withoutGoLevel(state)
+	if err != nil {
+		return err
+	}
 	from := bufio.NewReader(rest(state, 0))
 	start, err := from.Peek(len(goMark))
 	switch {

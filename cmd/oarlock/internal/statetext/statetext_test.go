@@ -49,6 +49,17 @@ func examples(t *testing.T) [][]byte {
 	return [][]byte{goExample(t), pythonExample(t), storeOf(t, items.Item{Key: []byte("a")}, items.Item{Key: []byte("b"), Due: 1})}
 }
 
+func TestLevelOfAWrappedModelIsNotInItsText(t *testing.T) {
+	for _, state := range [][]byte{goExample(t), []byte("\x81\xa1N\x01")} {
+		state = bytes.TrimPrefix(state, []byte(goLevelMark+"\x03"))
+		want, err := textOf(state)
+		require.NoError(t, err)
+		text, err := textOf(append([]byte(goLevelMark+"\x03"), state...))
+		require.NoError(t, err)
+		require.Equal(t, want, text)
+	}
+}
+
 func TestPythonExampleKeepsItsText(t *testing.T) {
 	want, err := os.ReadFile("testdata/python.txt")
 	require.NoError(t, err)

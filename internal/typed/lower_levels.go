@@ -5,10 +5,36 @@ import (
 	"reflect"
 )
 
-// This file holds the behaviour of the lower levels of rules. Level 0 is that of 0.2.0, and level 1 that of 0.3.0.
+// This file holds the rules of the levels below LevelMax, which serve only replays and held groups. Each has a predicate
+// that names the old behaviour, and is false at LevelMax. No other file decides a result by comparing levels.
 
-// isLegacy reports whether the group is not finalized.
-func (s *State) isLegacy() bool { return s.level == 0 }
+const (
+	level1 = 1 // the rules of 0.3.0; level 0 has those of 0.2.0
+	level2 = 2 // the highest of 0.10.0; a model has the same rules as at level 1
+	level3 = 3
+)
+
+// unannouncedLevelMin is the lowest level of a state that follows entries. Up to 0.10.0, it had these rules in every group.
+const unannouncedLevelMin = level2
+
+// Below level 3.
+
+// omitsLevelMark reports whether a state that follows entries writes the snapshots that 0.10.0 reads.
+func (s *State) omitsLevelMark() bool { return s.level < level3 }
+
+// Below level 1.
+
+// decodesAsTheLibrary reports whether commands and snapshots may have numbers out of range, unknown fields, trailing bytes
+// and deep nesting.
+func (s *State) decodesAsTheLibrary() bool { return s.level < level1 }
+
+// writesUncheckedSnapshots reports whether a snapshot is written even if a type's decoding method would reject it.
+func (s *State) writesUncheckedSnapshots() bool { return s.level < level1 }
+
+// cannotHaveSchema reports whether the level is why named commands, tables and atomic commands are not active.
+func (s *State) cannotHaveSchema() bool { return s.level < level1 }
+
+// Without a schema, as at level 0.
 
 // legacyEmpty returns the empty state of a group without a schema. It passes through the encoding of 0.2.0, even if that
 // loses a part of it, because the group's entries were executed without that part. ok is false if 0.2.0 could not have
