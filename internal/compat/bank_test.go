@@ -109,7 +109,7 @@ type bankServer struct {
 	ctx context.Context
 }
 
-func startBank(t *testing.T, dir string, machine oarlock.StateMachine, start func(oarlock.Options) (*oarlock.Node, error)) bankServer {
+func startBank(t *testing.T, dir string, machine oarlock.StateMachine, start starter) bankServer {
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	t.Cleanup(cancel)
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -149,16 +149,16 @@ func (s bankServer) rollBack(dir string) string {
 }
 
 // continueBank restarts a store, retries its calls, ends the hold, and executes the commands again.
-func continueBank(t *testing.T, dir string, calls []sessionCall) (s bankServer, r bankRecording) {
+func continueBank(t *testing.T, dir string, start starter, calls []sessionCall) (s bankServer, r bankRecording) {
 	machine := newBank()
-	s = startBank(t, dir, machine, oarlock.Start)
+	s = startBank(t, dir, machine, start)
 	for _, c := range calls {
 		r.Sessions = append(r.Sessions, s.execute(c))
 	}
 	require.NoError(t, s.Close())
 	r.Schema, r.Hash = machine.(statemachine.Typed).Schema(), machine.(statemachine.Hasher).StateHash()
 
-	s = startBank(t, dir, newBank(), oarlock.Start)
+	s = startBank(t, dir, newBank(), start)
 	_, err := s.Upgrade(s.ctx, oarlock.UpgradeRelease)
 	require.NoError(t, err)
 	require.Eventually(t, func() bool { return s.Status().Version == 2 }, time.Minute, 10*time.Millisecond)

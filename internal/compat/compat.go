@@ -20,15 +20,12 @@ func Releases() (versions []string) {
 	return versions
 }
 
-// Finalizes reports whether a release supports finalized groups, state checks and shards.
-func Finalizes(version string) bool { return version != "0.1.0" && version != "0.2.0" }
-
 // Level returns the level of rules at which a release starts a new cluster.
 func Level(version string) uint64 {
-	switch {
-	case !Finalizes(version):
+	switch version {
+	case "0.1.0", "0.2.0":
 		return 0
-	case version == "0.3.0":
+	case "0.3.0":
 		return 1
 	default:
 		return 2

@@ -100,23 +100,23 @@ func encodedCustoms(s bankServer) []string {
 }
 
 // continueCustoms restarts a store, retries its calls, and executes further commands.
-func continueCustoms(t *testing.T, dir, storage string, calls []sessionCall) (r harborRecording) {
+func continueCustoms(t *testing.T, dir string, with settings, calls []sessionCall) (r harborRecording) {
 	machine := customsModel.New()
-	s := startHarbor(t, dir, storage, machine)
+	s := startHarbor(t, dir, with, machine)
 	for _, c := range calls {
 		r.Sessions = append(r.Sessions, s.execute(c))
 	}
 	r.Stored = encodedCustoms(s)
 	require.NoError(t, s.Close())
 	r.Schema, r.Hash = machine.(statemachine.Typed).Schema(), machine.(statemachine.Hasher).StateHash()
-	s = startHarbor(t, dir, storage, customsModel.New())
+	s = startHarbor(t, dir, with, customsModel.New())
 	for n := int32(12); n < 15; n++ {
 		result, err := s.Propose(s.ctx, declare.Encode(form(n)))
 		require.NoError(t, err)
 		r.Results = append(r.Results, fmt.Sprintf("%x", result))
 	}
 	require.NoError(t, s.Close())
-	s = startHarbor(t, dir, storage, customsModel.New())
+	s = startHarbor(t, dir, with, customsModel.New())
 	r.Final = encodedCustoms(s)
 	require.NoError(t, s.Close())
 	return r

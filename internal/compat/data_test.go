@@ -3,6 +3,7 @@ package compat
 import (
 	"archive/zip"
 	"encoding/json"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -13,7 +14,10 @@ import (
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/archive"
+	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/slowtest"
+	"github.com/oarlock/oarlock/internal/testcluster"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/server"
 )
 
@@ -42,9 +46,60 @@ func unpack[R any](t *testing.T, version, kind string) (dir string, r R) {
 	return dir, r
 }
 
-// requireContinued checks that the server has the stored state, executes further commands as the release did, and keeps
-// their effects over a restart.
+// keepLevel is the setting with which a group rises only on request. Further commands then have the release's results, also
+// where a higher level corrects those.
+const keepLevel = "testing.keep_level"
+
+func keepingLevel(with settings) settings {
+	with[keepLevel] = "true"
+	return with
+}
+
+func startWith(with settings) starter {
+	return func(o oarlock.Options) (*oarlock.Node, error) {
+		o.Settings = with
+		return oarlock.Start(o)
+	}
+}
+
+// awaitHighestLevel waits until all groups of a server have risen by themselves.
+func awaitHighestLevel(t *testing.T, n *oarlock.Node) {
+	t.Helper()
+	testcluster.Retry(t, "every group reaches the highest level", func() error {
+		groups := n.Server().Status().Groups
+		require.NotEmpty(t, groups)
+		for _, g := range groups {
+			if g.Upgrade.Level != wire.LevelMax {
+				return fmt.Errorf("group %d: %+v", g.Group, g.Upgrade)
+			}
+		}
+		return nil
+	})
+}
+
+// dismissReport ends the report that keeps a store from rising. Some stores report that a restore has changed their state,
+// because one executable has run two releases of their program.
+func dismissReport(s bankServer) {
+	require.NotEmpty(s.t, s.Status().Problems)
+	_, err := s.Client().Check(s.ctx, client.CheckDismiss)
+	require.NoError(s.t, err)
+}
+
+// kill stops a server without the snapshots and records of a clean stop.
+func kill(t *testing.T, n *oarlock.Node) {
+	require.NoError(t, n.Server().CloseNow())
+	require.NoError(t, n.Close())
+}
+
+// requireContinued checks that the server has the stored state, also after it has risen and was killed. It then executes
+// further commands as the release did, and keeps their effects over a restart.
 func requireContinued(s *depotServer, dir string, r recording) {
+	require.Equal(s.t, r.Stored, s.state(true))
+	awaitHighestLevel(s.t, s.Node)
+	require.Equal(s.t, r.Stored, s.state(true))
+	kill(s.t, s.Node)
+	s.stop()
+	s = startDepot(s.t, dir, oarlock.Start)
 	require.Equal(s.t, r.Stored, s.state(true))
 	require.Equal(s.t, r.Results, s.run(3))
 	s.stop()
@@ -82,9 +137,6 @@ func replayStores(t *testing.T, version string) {
 				}
 				s := startDepot(t, dir, oarlock.Start)
 				require.Equal(t, r.Stored, s.state(true))
-				status, err := s.Upgrade(s.ctx, oarlock.UpgradeShow)
-				require.NoError(t, err)
-				require.Equal(t, Level(version), status.Level)
 				require.NotEmpty(t, r.Sessions)
 				for _, c := range r.Sessions { // A retry returns the result from the snapshot or from the replay.
 					result, index, err := s.Server().ProposeIndexed(s.ctx,
@@ -128,13 +180,14 @@ func rollBackStore(t *testing.T, version string) {
 	_, err := archive.Check(t.Context(), archive.Directory(filepath.Join(dir, "archive")))
 	require.NoError(t, err)
 	s := startDepot(t, dir, oarlock.Start)
+	awaitHighestLevel(t, s.Node)
 	require.NoError(t, s.Rollback(s.ctx, filepath.Join(dir, "archive"), oarlock.RollbackOptions{UntilTime: r.FirstTime, Scratch: t.TempDir()}))
 	require.Equal(t, r.First, s.state(true))
 	require.NoError(t, s.Rollback(s.ctx, filepath.Join(dir, "set.backup"), oarlock.RollbackOptions{}))
 	requireContinued(s, dir, r)
 }
 
-func TestFaultyModelOfTheReleaseKeepsItsResultsAndRisesALevel(t *testing.T) {
+func TestFaultyModelOfTheReleaseKeepsItsResultsAndRises(t *testing.T) {
 	forRecordedReleases(t, "0.3.0", continueFaultyModel)
 }
 
@@ -143,12 +196,15 @@ func continueFaultyModel(t *testing.T, version string) {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
 			dir, want := unpack[bankRecording](t, version, kind)
-			s, got := continueBank(t, dir, want.Sessions)
+			s, got := continueBank(t, dir, startWith(keepingLevel(settings{})), want.Sessions)
 			state := s.state()
-			status, err := s.Upgrade(s.ctx, oarlock.UpgradeLevel2)
-			require.NoError(t, err)
-			require.EqualValues(t, 2, status.Level)
 			require.NoError(t, s.Close())
+			s = startBank(t, dir, newBank(), startWith(settings{keepLevel: "false"}))
+			if kind == "bank-snapshot" {
+				dismissReport(s)
+			}
+			awaitHighestLevel(t, s.Node)
+			kill(t, s.Node)
 			s = startBank(t, dir, newBank(), oarlock.Start)
 			require.Equal(t, state, s.state())
 			for _, c := range want.Sessions {
@@ -158,6 +214,30 @@ func continueFaultyModel(t *testing.T, version string) {
 			require.Equal(t, want, got)
 		})
 	}
+}
+
+func TestHeldStoreOfTheReleaseKeepsItsLevelUntilTheHoldEnds(t *testing.T) {
+	slowtest.Mark(t)
+	forRecordedReleases(t, "0.3.0", func(t *testing.T, version string) {
+		dir, want := unpack[bankRecording](t, version, "bank-log")
+		s := startBank(t, dir, newBank(), oarlock.Start)
+		requireHeldAt(s, Level(version))
+		_, err := s.Upgrade(s.ctx, oarlock.UpgradeRelease)
+		require.NoError(t, err)
+		awaitHighestLevel(t, s.Node)
+		testcluster.Wait(t, "the new version is active", func() bool { return s.Status().Version == 2 })
+		require.Equal(t, want.Released, s.state())
+	})
+}
+
+// requireHeldAt first checks the state, which is the last thing that a rise would wait for.
+func requireHeldAt(s bankServer, level uint64) {
+	_, err := s.Verify(s.ctx)
+	require.NoError(s.t, err)
+	status, err := s.Upgrade(s.ctx, oarlock.UpgradeShow)
+	require.NoError(s.t, err)
+	require.True(s.t, status.Held)
+	require.Equal(s.t, level, status.Level)
 }
 
 func TestListedClusterOfTheReleaseGetsItsLastWriteFromTheWitness(t *testing.T) {
@@ -171,6 +251,15 @@ func continueListedCluster(t *testing.T, version string) {
 	behind, witness := c.run(2), c.run(listedWitness)
 	require.Equal(t, append(stored, "upgraded"), c.write(behind, "upgraded"))
 	first := c.run(1)
+	for _, n := range []*oarlock.Node{first, behind, witness} {
+		require.NoError(t, n.WaitReady(c.ctx))
+	}
+	awaitHighestLevel(t, first)
+	awaitHighestLevel(t, behind)
+	for _, n := range []*oarlock.Node{first, behind, witness} {
+		kill(t, n)
+	}
+	first, behind, witness = c.run(1), c.run(2), c.run(listedWitness)
 	for _, n := range []*oarlock.Node{first, behind, witness} {
 		require.NoError(t, n.WaitReady(c.ctx))
 	}
@@ -196,7 +285,7 @@ func forHarbors(t *testing.T, test func(t *testing.T, dir, storage string, want 
 func TestTablesOfTheReleaseReplayToTheSameResultsAndContinue(t *testing.T) {
 	forHarbors(t, func(t *testing.T, dir, storage string, want harborRecording) {
 		require.NotEmpty(t, want.Sessions)
-		require.Equal(t, want, continueHarbor(t, dir, storage, want.Sessions))
+		require.Equal(t, want, continueHarbor(t, dir, keepingLevel(tablesIn(storage)), want.Sessions))
 	})
 }
 
@@ -211,7 +300,7 @@ func withLastBackup(t *testing.T, old string) string {
 func TestBackupWithTablesOfTheReleaseIsRestoredAndContinues(t *testing.T) {
 	slowtest.Mark(t)
 	forHarbors(t, func(t *testing.T, old, storage string, want harborRecording) {
-		got := continueHarbor(t, withLastBackup(t, old), storage, nil)
+		got := continueHarbor(t, withLastBackup(t, old), keepingLevel(tablesIn(storage)), nil)
 		require.Equal(t, want.Stored, got.Stored)
 		require.Equal(t, want.Results, got.Results)
 		require.Equal(t, want.Final, got.Final)
@@ -224,7 +313,7 @@ func TestLogWithAtomicCommandsOfTheReleaseReplaysToTheSameResultsAndContinues(t 
 		for _, storage := range []string{"memory", "disk"} {
 			dir, want := unpack[harborRecording](t, version, "ferry")
 			require.NotEmpty(t, want.Sessions)
-			require.Equal(t, want, continueFerry(t, dir, storage, want.Sessions), storage)
+			require.Equal(t, want, continueFerry(t, dir, keepingLevel(tablesIn(storage)), want.Sessions), storage)
 		}
 	})
 }
@@ -234,9 +323,56 @@ func TestPointersAndMessagesOfTheReleaseAreReplayedAndRestored(t *testing.T) {
 		for _, storage := range []string{"memory", "disk"} {
 			dir, want := unpack[harborRecording](t, version, "customs")
 			require.NotEmpty(t, want.Sessions)
-			require.Equal(t, want, continueCustoms(t, dir, storage, want.Sessions), storage)
+			require.Equal(t, want, continueCustoms(t, dir, keepingLevel(tablesIn(storage)), want.Sessions), storage)
 			want.Sessions = nil
-			require.Equal(t, want, continueCustoms(t, withLastBackup(t, dir), storage, nil), storage)
+			require.Equal(t, want, continueCustoms(t, withLastBackup(t, dir), keepingLevel(tablesIn(storage)), nil), storage)
 		}
 	})
+}
+
+// A tableStore is one kind of recorded store with tables.
+type tableStore struct {
+	since                string
+	machine              func() oarlock.StateMachine
+	state                func(bankServer) []string
+	hasReport, hasBackup bool
+}
+
+func (store tableStore) requireRisen(t *testing.T, dir, storage string, want []string) {
+	s := startHarbor(t, dir, tablesIn(storage), store.machine())
+	if store.hasReport {
+		dismissReport(s)
+	}
+	awaitHighestLevel(t, s.Node)
+	require.Equal(t, want, store.state(s), storage)
+	kill(t, s.Node)
+	s = startHarbor(t, dir, tablesIn(storage), store.machine())
+	require.Equal(t, want, store.state(s), storage)
+	require.NoError(t, s.Close())
+}
+
+func TestTablesOfTheReleaseRiseAndOpenAgainAfterAKill(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	harbor := tableStore{since: "0.8.0", machine: newHarborModel().New, state: linesOfState, hasReport: true, hasBackup: true}
+	for kind, store := range map[string]tableStore{
+		"harbor-memory": harbor,
+		"harbor-disk":   harbor,
+		"ferry":         {since: "0.9.0", machine: newFerryModel().Atomic().New, state: linesOfState},
+		"customs":       {since: "0.10.0", machine: customsModel.New, state: encodedCustoms, hasBackup: true},
+	} {
+		t.Run(kind, func(t *testing.T) {
+			forRecordedReleases(t, store.since, func(t *testing.T, version string) {
+				restored := store
+				restored.hasReport = false
+				for _, storage := range []string{"memory", "disk"} {
+					dir, want := unpack[harborRecording](t, version, kind)
+					store.requireRisen(t, dir, storage, want.Stored)
+					if store.hasBackup {
+						restored.requireRisen(t, withLastBackup(t, dir), storage, want.Stored)
+					}
+				}
+			})
+		})
+	}
 }

@@ -115,6 +115,9 @@ var depotKinds = map[string]oarlock.Kind{
 	}},
 }
 
+// A starter starts a server, as oarlock.Start does.
+type starter = func(oarlock.Options) (*oarlock.Node, error)
+
 // A depotServer is the running application.
 type depotServer struct {
 	*oarlock.Node
@@ -125,7 +128,7 @@ type depotServer struct {
 
 // startDepot starts the server whose files are in dir. The store records a made-up address, so that it needs no
 // particular port.
-func startDepot(t *testing.T, dir string, start func(oarlock.Options) (*oarlock.Node, error)) *depotServer {
+func startDepot(t *testing.T, dir string, start starter) *depotServer {
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	t.Cleanup(cancel)
 	listener, err := net.Listen("tcp", "127.0.0.1:0")

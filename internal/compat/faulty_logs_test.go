@@ -1,7 +1,9 @@
 package compat
 
 import (
+	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -16,26 +18,39 @@ func snapshotsIn(t *testing.T, dir string) []string {
 }
 
 // requireReplayed starts a store. A retry returns the result that the replay has given its entry.
-func requireReplayed(t *testing.T, dir, storage string, p faultyProgram, want faultRecording) bankServer {
-	s := startHarbor(t, dir, storage, p.machine())
+func requireReplayed(t *testing.T, dir string, p faultyProgram, want faultRecording) bankServer {
+	s := startHarbor(t, dir, tablesIn("memory"), p.machine())
 	require.Len(t, want.Results, faultyCommands)
 	require.Equal(t, want.Results, runFaulty(t, s, p, want.Session, 0, faultyCommands))
 	require.Equal(t, want.Stored, s.state())
 	return s
 }
 
-func TestLogsWithFaultyResultsReplayAsTheyFirstRan(t *testing.T) {
+func TestLogsWithFaultyResultsReplayAsTheyFirstRanBeforeAndAfterTheRise(t *testing.T) {
 	t.Parallel()
 	for name, p := range faultyPrograms {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			dir, want := unpack[faultRecording](t, "0.10.0", "faults/"+name)
-			require.Equal(t, p.hasSnapshot, len(snapshotsIn(t, dir)) > 0)
-			s := requireReplayed(t, dir, "memory", p, want)
-			status, err := s.Upgrade(s.ctx, oarlock.UpgradeShow)
+			recorded := snapshotsIn(t, dir)
+			require.Equal(t, p.hasSnapshot, len(recorded) > 0)
+			s := requireReplayed(t, dir, p, want)
+			requireHeldAt(s, 2)
+
+			if name == "early-table" { // Its refused writes keep the way back open.
+				dismissReport(s)
+			}
+			_, err := s.Upgrade(s.ctx, oarlock.UpgradeRelease)
 			require.NoError(t, err)
-			require.True(t, status.Held)
-			require.EqualValues(t, 2, status.Level)
+			awaitHighestLevel(t, s.Node)
+			require.Equal(t, want.Stored, s.state())
+			kill(t, s.Node)
+			for _, path := range snapshotsIn(t, dir) { // Otherwise the next start would not execute the old entries.
+				if !slices.Contains(recorded, path) {
+					require.NoError(t, os.Remove(path))
+				}
+			}
+			requireReplayed(t, dir, p, want)
 		})
 	}
 }

@@ -69,24 +69,24 @@ func newFerryModel() *oarlock.Model[*ferry, int, string] {
 }
 
 // continueFerry restarts a store with the atomic program, retries its calls, and executes further commands.
-func continueFerry(t *testing.T, dir, storage string, calls []sessionCall) (r harborRecording) {
+func continueFerry(t *testing.T, dir string, with settings, calls []sessionCall) (r harborRecording) {
 	model := newFerryModel().Atomic()
 	machine := model.New()
-	s := startHarbor(t, dir, storage, machine)
+	s := startHarbor(t, dir, with, machine)
 	for _, c := range calls {
 		r.Sessions = append(r.Sessions, s.execute(c))
 	}
 	r.Stored = linesOfState(s)
 	require.NoError(t, s.Close())
 	r.Schema, r.Hash = machine.(statemachine.Typed).Schema(), machine.(statemachine.Hasher).StateHash()
-	s = startHarbor(t, dir, storage, model.New())
+	s = startHarbor(t, dir, with, model.New())
 	for n := 30; n < 35; n++ {
 		result, err := s.Propose(s.ctx, model.Encode(n))
 		require.NoError(t, err)
 		r.Results = append(r.Results, fmt.Sprintf("%q", result))
 	}
 	require.NoError(t, s.Close())
-	s = startHarbor(t, dir, storage, model.New())
+	s = startHarbor(t, dir, with, model.New())
 	r.Final = linesOfState(s)
 	require.NoError(t, s.Close())
 	return r

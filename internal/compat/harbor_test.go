@@ -127,11 +127,17 @@ type harborRecording struct {
 	Final    []string // the state after those, and after a restart from their snapshot
 }
 
-// startHarbor starts the only server of a list. Its tables have the given storage.
-func startHarbor(t *testing.T, dir, storage string, machine oarlock.StateMachine) bankServer {
+type settings = map[string]string
+
+// tablesIn returns the settings of a server whose tables have the given storage.
+func tablesIn(storage string) settings {
+	return settings{"tables.storage": storage, "log.segment_bytes": "1 MiB", "limits.session_expiry": "1000h"}
+}
+
+// startHarbor starts the only server of a list.
+func startHarbor(t *testing.T, dir string, with settings, machine oarlock.StateMachine) bankServer {
 	return startBank(t, dir, machine, func(o oarlock.Options) (*oarlock.Node, error) {
-		o.Cluster, o.Address = "harbor", ""
-		o.Settings = map[string]string{"tables.storage": storage, "log.segment_bytes": "1 MiB", "limits.session_expiry": "1000h"}
+		o.Cluster, o.Address, o.Settings = "harbor", "", with
 		return oarlock.Run(t.Context(), o, oarlock.Member{ID: 1, Address: "localhost:1"})
 	})
 }
@@ -139,30 +145,30 @@ func startHarbor(t *testing.T, dir, storage string, machine oarlock.StateMachine
 func linesOfState(s bankServer) []string { return strings.Split(s.state(), "\n") }
 
 // continueHarbor restarts a store, retries its calls, and executes further commands.
-func continueHarbor(t *testing.T, dir, storage string, calls []sessionCall) (r harborRecording) {
+func continueHarbor(t *testing.T, dir string, with settings, calls []sessionCall) (r harborRecording) {
 	machine := newHarborModel().New()
-	s := startHarbor(t, dir, storage, machine)
+	s := startHarbor(t, dir, with, machine)
 	for _, c := range calls {
 		r.Sessions = append(r.Sessions, s.execute(c))
 	}
 	r.Stored = linesOfState(s)
 	require.NoError(t, s.Close())
 	r.Schema, r.Hash = machine.(statemachine.Typed).Schema(), machine.(statemachine.Hasher).StateHash()
-	r.Results, r.Final = dockMoreShips(t, dir, storage)
+	r.Results, r.Final = dockMoreShips(t, dir, with)
 	return r
 }
 
 // dockMoreShips returns the results of further commands, and the state after a restart.
-func dockMoreShips(t *testing.T, dir, storage string) (results, final []string) {
+func dockMoreShips(t *testing.T, dir string, with settings) (results, final []string) {
 	model := newHarborModel()
-	s := startHarbor(t, dir, storage, model.New())
+	s := startHarbor(t, dir, with, model.New())
 	for n := 30; n < 40; n++ {
 		result, err := s.Propose(s.ctx, model.Encode(n))
 		require.NoError(t, err)
 		results = append(results, fmt.Sprintf("%q", result))
 	}
 	require.NoError(t, s.Close())
-	s = startHarbor(t, dir, storage, model.New())
+	s = startHarbor(t, dir, with, model.New())
 	final = linesOfState(s)
 	require.NoError(t, s.Close())
 	return results, final

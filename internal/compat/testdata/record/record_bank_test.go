@@ -57,7 +57,7 @@ func TestRecordBank(t *testing.T) {
 		require.NoError(t, s.Close())
 		writeZip(t, dir, filepath.Join(*to, name+".zip"))
 
-		s, r := continueBank(t, dir, calls)
+		s, r := continueBank(t, dir, oarlock.Start, calls)
 		r.RolledBack = s.rollBack(dir)
 		text, err := json.MarshalIndent(r, "", "\t")
 		require.NoError(t, err)

@@ -13,7 +13,7 @@ import (
 
 func TestRecordCustoms(t *testing.T) {
 	dir := t.TempDir()
-	s := startHarbor(t, dir, "memory", customsModel.New())
+	s := startHarbor(t, dir, tablesIn("memory"), customsModel.New())
 	session, err := s.Server().OpenSession(s.ctx, 1)
 	require.NoError(t, err)
 	var calls []sessionCall
@@ -28,13 +28,13 @@ func TestRecordCustoms(t *testing.T) {
 	require.NoError(t, s.Close())
 	copied := t.TempDir()
 	require.NoError(t, os.CopyFS(copied, os.DirFS(dir)))
-	s = startHarbor(t, copied, "memory", customsModel.New())
+	s = startHarbor(t, copied, tablesIn("memory"), customsModel.New())
 	_, err = s.BackupFile(s.ctx, filepath.Join(dir, "last.backup"), oarlock.BackupOptions{})
 	require.NoError(t, err)
 	require.NoError(t, s.Close())
 	writeZip(t, dir, filepath.Join(*to, "customs.zip"))
 
-	r := continueCustoms(t, dir, "memory", calls)
+	r := continueCustoms(t, dir, tablesIn("memory"), calls)
 	require.Equal(t, calls, r.Sessions)
 	text, err := json.MarshalIndent(r, "", "\t")
 	require.NoError(t, err)

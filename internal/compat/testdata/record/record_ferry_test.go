@@ -22,7 +22,7 @@ func TestRecordFerry(t *testing.T) {
 			model.Atomic()
 		}
 		items := len(model.New().(statemachine.Typed).Schema())
-		s := startHarbor(t, dir, "memory", model.New())
+		s := startHarbor(t, dir, tablesIn("memory"), model.New())
 		require.Eventually(t, func() bool {
 			status, err := s.Upgrade(s.ctx, oarlock.UpgradeShow)
 			return err == nil && int(status.SchemaItems) == items
@@ -42,7 +42,7 @@ func TestRecordFerry(t *testing.T) {
 		require.NoError(t, os.Remove(path))
 	}
 	writeZip(t, dir, filepath.Join(*to, "ferry.zip"))
-	text, err := json.MarshalIndent(continueFerry(t, dir, "memory", calls), "", "\t")
+	text, err := json.MarshalIndent(continueFerry(t, dir, tablesIn("memory"), calls), "", "\t")
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(filepath.Join(*to, "ferry.json"), append(text, '\n'), 0o644))
 }

@@ -38,7 +38,7 @@ func (h *firstHarbor) dock(_ oarlock.Entry, n int) (string, error) {
 // restoreFirstHarbor leaves a store of the first release in dir, which has come from a restore.backup.
 func restoreFirstHarbor(t *testing.T, dir, storage string) {
 	first := oarlock.NewModel(&firstHarbor{}, (*firstHarbor).dock).Named("harbor").OnTimer("Tides", func(*firstHarbor, oarlock.Entry, string) {})
-	s := startHarbor(t, t.TempDir(), storage, first.New())
+	s := startHarbor(t, t.TempDir(), tablesIn(storage), first.New())
 	for n := range 12 {
 		_, err := first.Propose(s.ctx, s.Node, n)
 		require.NoError(t, err)
@@ -47,14 +47,14 @@ func restoreFirstHarbor(t *testing.T, dir, storage string) {
 	_, err := s.BackupFile(s.ctx, filepath.Join(dir, "data", "restore.backup"), oarlock.BackupOptions{})
 	require.NoError(t, err)
 	require.NoError(t, s.Close())
-	require.NoError(t, startHarbor(t, dir, storage, first.New()).Close())
+	require.NoError(t, startHarbor(t, dir, tablesIn(storage), first.New()).Close())
 }
 
 func TestRecordHarbor(t *testing.T) {
 	for _, storage := range []string{"memory", "disk"} {
 		dir, model := t.TempDir(), newHarborModel()
 		restoreFirstHarbor(t, dir, storage)
-		s := startHarbor(t, dir, storage, model.New())
+		s := startHarbor(t, dir, tablesIn(storage), model.New())
 		require.Eventually(t, func() bool { return s.Status().Version == 2 }, time.Minute, 10*time.Millisecond)
 		session, err := s.Server().OpenSession(s.ctx, 1)
 		require.NoError(t, err)
@@ -70,13 +70,13 @@ func TestRecordHarbor(t *testing.T) {
 		require.NoError(t, s.Close())
 		copied := t.TempDir()
 		require.NoError(t, os.CopyFS(copied, os.DirFS(dir)))
-		s = startHarbor(t, copied, storage, model.New())
+		s = startHarbor(t, copied, tablesIn(storage), model.New())
 		_, err = s.BackupFile(s.ctx, filepath.Join(dir, "last.backup"), oarlock.BackupOptions{})
 		require.NoError(t, err)
 		require.NoError(t, s.Close())
 		writeZip(t, dir, filepath.Join(*to, "harbor-"+storage+".zip"))
 
-		text, err := json.MarshalIndent(continueHarbor(t, dir, storage, calls), "", "\t")
+		text, err := json.MarshalIndent(continueHarbor(t, dir, tablesIn(storage), calls), "", "\t")
 		require.NoError(t, err)
 		require.NoError(t, os.WriteFile(filepath.Join(*to, "harbor-"+storage+".json"), append(text, '\n'), 0o644))
 	}

@@ -30,7 +30,7 @@ func recordFaults(t *testing.T, dir string, p faultyProgram) (r faultRecording) 
 	if p.previous != nil {
 		first = p.previous
 	}
-	s := startHarbor(t, dir, "memory", first())
+	s := startHarbor(t, dir, tablesIn("memory"), first())
 	status, err := s.Upgrade(s.ctx, oarlock.UpgradeHold)
 	require.NoError(t, err)
 	require.EqualValues(t, 2, status.Level)
@@ -39,7 +39,7 @@ func recordFaults(t *testing.T, dir string, p faultyProgram) (r faultRecording) 
 	if p.previous != nil {
 		require.NoError(t, s.Server().CloseNow())
 		require.NoError(t, s.Close())
-		s = startHarbor(t, dir, "memory", p.machine())
+		s = startHarbor(t, dir, tablesIn("memory"), p.machine())
 	}
 	r.Results = runFaulty(t, s, p, r.Session, 0, faultyCommands/3)
 	if p.hasSnapshot {
