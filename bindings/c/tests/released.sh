@@ -1,6 +1,7 @@
 #!/bin/sh
-# The key-value store that each release wrote opens whole, is rebuilt from the log, and is restored from a backup. PORT is a
-# free port. With the arguments LIBRARY-FOLDER and DATA-FOLDER, the script instead writes the files of a release.
+# The key-value store that each release wrote opens whole, is rebuilt from the log, and is restored from a backup. It rises
+# to the highest level, and survives a kill there. PORT is a free port.
+# With the arguments LIBRARY-FOLDER and DATA-FOLDER, the script instead writes the files of a release.
 set -eu
 cd "$(dirname "$0")/../../.."
 lib=${1:-$PWD/build/lib} address=127.0.0.1:${PORT:-4632}
@@ -17,6 +18,9 @@ continue_archive() { # continue_archive ARCHIVE
 		backup) rm -r "$dir/data" && mkdir -m 700 "$dir/data" && mv "$dir/first.backup" "$dir/data/restore.backup" ;;
 		esac
 		echo "from the $source"
+		status=0
+		{ "$work/store" rise "$dir/data" "$address" || status=$?; } 2>"$work/errors" # The shell reports the kill there too.
+		[ "$status" = 137 ] || { cat "$work/errors" >&2 && exit 1; }
 		"$work/store" continue "$dir/data" "$address"
 	done
 }

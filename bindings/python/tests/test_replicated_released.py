@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import datetime
+import functools
 import gzip
 import io
 import json
@@ -23,12 +24,12 @@ from released_attrs import releases_of, replica_of, schemas
 from released_edits import EDITS, history_of_edit
 from released_faults import CALLS, Cinema, execute, started
 from released_shop import run, serving
+from released_stores import DATA, unpacked
 from test_replicated_errors import Stock
 from test_replicated_types import Expression, Point
 
 import oarlock
 
-DATA = HERE.parents[2] / "internal" / "compat" / "testdata"
 # The releases that wrote test data, and the level of their new groups.
 LEVELS = {"0.3.0": 1, "0.4.0": 2, "0.5.0": 2, "0.6.0": 2, "0.7.0": 2, "0.8.0": 2, "0.9.0": 2, "0.10.0": 2}
 
@@ -53,11 +54,10 @@ def recorded(release):
     return json.loads((DATA / release / "shop.json").read_text())
 
 
-def unpacked(archive, directory):
-    shutil.unpack_archive(archive, directory)
-    for path in directory.rglob("*"):  # The server refuses a directory that other users can write to.
-        path.chmod(0o700)
-    return directory
+@pytest.fixture
+def keep_level(monkeypatch):
+    """Further commands then have the release's results, also where a higher level corrects those."""
+    monkeypatch.setattr(oarlock, "NodeOptions", functools.partial(oarlock.NodeOptions, settings={"testing.keep_level": True}))
 
 
 @pytest.fixture
@@ -65,10 +65,12 @@ def files(release, tmp_path):
     return unpacked(DATA / release / "shop.zip", tmp_path)
 
 
-def test_a_store_of_the_release_replays_and_continues(files, recorded):
+@pytest.mark.usefixtures("keep_level")
+def test_a_store_of_the_release_replays_and_continues(release, files, recorded):
     port = free_ports(1)
     with serving(files / "data", port) as (node, shop):
         assert shop.show() == recorded["stored"]
+        assert node.upgrade(timeout=TIMEOUT).level == LEVELS[release]
     assert recorded["replayed"] and node.machine.results == recorded["replayed"]
     assert node.machine.state_hash() == recorded["hash"]
     with serving(files / "data", port) as (node, shop):
@@ -76,6 +78,7 @@ def test_a_store_of_the_release_replays_and_continues(files, recorded):
         assert shop.show() == recorded["final"]
 
 
+@pytest.mark.usefixtures("keep_level")
 def test_a_backup_of_the_release_is_restored_and_continues(files, recorded):
     def restore(node):
         return node.create_from_backup(files / "first.backup")
@@ -86,17 +89,8 @@ def test_a_backup_of_the_release_is_restored_and_continues(files, recorded):
         assert shop.show() == recorded["stored"]
 
 
-def test_a_store_of_the_release_continues_at_level_2(release, files, recorded):
-    port = free_ports(1)
-    with serving(files / "data", port) as (node, _):
-        assert node.upgrade(timeout=TIMEOUT).level == LEVELS[release]
-        assert node.upgrade(oarlock.UpgradeAction.LEVEL_2, TIMEOUT).level == 2
-    with serving(files / "data", port) as (_, shop):
-        assert run(shop, 3) == recorded["third"]
-        assert shop.show() == recorded["final"]
-
-
 @since("0.5.0")
+@pytest.mark.usefixtures("keep_level")
 def test_a_store_with_the_types_of_0_5_0_replays_and_continues(release, tmp_path):
     import released_types
 
@@ -105,6 +99,7 @@ def test_a_store_with_the_types_of_0_5_0_replays_and_continues(release, tmp_path
 
 
 @since("0.6.0")
+@pytest.mark.usefixtures("keep_level")
 def test_a_store_with_ordinary_classes_and_a_settings_file_replays_and_continues(release, tmp_path):
     import released_ordinary
 
@@ -114,6 +109,7 @@ def test_a_store_with_ordinary_classes_and_a_settings_file_replays_and_continues
 
 @since("0.7.0")
 @pytest.mark.parametrize("program", ["same", "corrected"])
+@pytest.mark.usefixtures("keep_level")
 def test_a_store_with_loose_values_replays_and_continues(release, program, tmp_path):
     import released_loose
 
@@ -123,6 +119,7 @@ def test_a_store_with_loose_values_replays_and_continues(release, program, tmp_p
 
 @since("0.8.0")
 @pytest.mark.parametrize("source", ["log", "snapshot", "backup"])
+@pytest.mark.usefixtures("keep_level")
 def test_tables_and_widened_types_of_the_release_are_restored_and_continue(release, source, tmp_path):
     import released_tables
 
@@ -132,6 +129,7 @@ def test_tables_and_widened_types_of_the_release_are_restored_and_continue(relea
 
 @since("0.9.0")
 @pytest.mark.parametrize("source", ["log", "snapshot"])
+@pytest.mark.usefixtures("keep_level")
 def test_atomic_commands_of_the_release_replay_and_continue(release, source, tmp_path):
     import released_atomic
 

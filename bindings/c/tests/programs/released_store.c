@@ -1,7 +1,9 @@
 /* The application that wrote store.tar.gz and store.txt in internal/compat/testdata. It must run on 0.8.0, and behave as it
- * did then. released.sh runs it. Usage: released_store record|continue DIRECTORY ADDRESS */
+ * did then. released.sh runs it. Usage: released_store record|rise|continue DIRECTORY ADDRESS */
 #include <oarlock.h>
 
+#include <poll.h>
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 
@@ -84,9 +86,24 @@ static void record(const char *directory, const char *address) {
     exit(0);
 }
 
+/* Waits until the group has the highest level, and ends as a crash does. */
+static void rise(const char *directory, const char *address) {
+    oar_client *client;
+    oar_upgrade_info info = {.struct_size = sizeof info};
+    check(oar_server_client(start(directory, address), NULL, &client));
+    for (int64_t waited = 0; waited < TIMEOUT; waited += OAR_SECOND / 50) {
+        check(oar_client_upgrade(client, OAR_UPGRADE_SHOW, TIMEOUT, &info, NULL));
+        if (info.level == info.level_max) raise(SIGKILL);
+        poll(NULL, 0, 20);
+    }
+    fprintf(stderr, "the group stays at level %d\n", (int)info.level);
+    exit(1);
+}
+
 int main(int argc, char **argv) {
     if (argc != 4) return 2;
     if (strcmp(argv[1], "record") == 0) record(argv[2], argv[3]);
+    if (strcmp(argv[1], "rise") == 0) rise(argv[2], argv[3]);
     for (unsigned char first = 60; first < 100; first += 20) {
         oar_server *server = start(argv[2], argv[3]);
         check(oar_query(server, NULL, NULL, 0, TIMEOUT, NULL, NULL));
