@@ -399,7 +399,7 @@ func TestCallFailsOnlyIfEveryServerIsTooOld(t *testing.T) {
 				id := s.dials[len(s.dials)-1].Conn
 				s.core.Connected(s.now, id)
 				s.collectActions()
-				hello := wire.ClientHello{Version: 1, Cluster: bytes.Repeat([]byte{1}, 16), Server: 1, CommandBytesMax: 1000, Indexes: true, History: true}
+				hello := wire.ClientHello{Version: 1, Cluster: bytes.Repeat([]byte{1}, 16), Server: 1, CommandBytesMax: 1000}
 				raw, err := wire.AppendClientValue(nil, s.takeRequest(id, wire.MethodHello).ID, hello)
 				require.NoError(t, err)
 				s.respond(id, raw)
@@ -418,7 +418,7 @@ func TestCallFailsOnlyIfEveryServerIsTooOld(t *testing.T) {
 			connectOld()
 			require.ErrorIs(t, s.completed["a"].Err, ErrVersion)
 			require.NotErrorIs(t, s.completed["a"].Err, ErrUnknown)
-			require.ErrorContains(t, s.completed["a"].Err, "server 1 runs oarlock 0.8.0 or earlier; upgrade the servers")
+			require.ErrorContains(t, s.completed["a"].Err, "server 1 runs oarlock 0.2.0 or earlier; upgrade the servers")
 		})
 	}
 }
