@@ -280,12 +280,17 @@ class Ledger:
 
 
 @both_kinds
-def test_the_reload_fills_nothing_twice_and_keeps_nothing_that_is_derived_from_the_old_objects(is_wrapped):
+@pytest.mark.parametrize("has_cycle", [False, True])
+def test_the_reload_fills_nothing_twice_and_keeps_nothing_that_is_derived_from_the_old_objects(is_wrapped, has_cycle):
     member = Member(Ledger, is_wrapped, 2)
     assert member.call("add", 3) == ["", [3, repr([parsed_time()]), True]]
+    state = member.replica.state
+    if has_cycle:
+        state.parent = state
     member.rise()
     assert member.call("add", 4) == ["", [7, repr(member.replica.state.times), True]]
     assert type(member.replica.state.times[0].tzinfo) is datetime.timezone
+    assert (member.replica.state is state) != has_cycle
 
 
 class Box:

@@ -22,6 +22,7 @@ from .._values._state import Unstorable, Writer
 from .._values._types import SCALARS, Type
 
 _MUTABLE = (list, dict, set, collections.deque, bytearray, random.Random)
+_FUNCTIONS = (types.FunctionType, types.MethodType, types.BuiltinFunctionType)
 _OPAQUE = (type, types.ModuleType, Rows, *RESOURCES)
 
 
@@ -30,23 +31,20 @@ class _Search:
 
     def __init__(self, targets: Container[int], ends: Iterable[int]) -> None:
         self._targets, self._harmless = targets, set(ends)
-        self._guilty: set[int] = set()
+        self._reaching: set[int] = set()
 
     def is_reached_by(self, value: Any) -> bool:
         pending, seen = [value], set()
         while pending:
             item = pending.pop()
-            if id(item) in self._targets or id(item) in self._guilty or any(id(bound) in self._targets for bound in _bound_to(item)):
-                self._guilty.add(id(value))
+            if id(item) in self._targets or id(item) in self._reaching or any(id(bound) in self._targets for bound in _bound_to(item)):
+                self._reaching.add(id(value))
                 return True
             if id(item) not in seen and id(item) not in self._harmless and _may_hold_data(type(item)):
                 seen.add(id(item))
                 pending += gc.get_referents(item)
         self._harmless |= seen
         return False
-
-
-_FUNCTIONS = (types.FunctionType, types.MethodType, types.BuiltinFunctionType)
 
 
 def _may_hold_data(cls: type) -> bool:
@@ -79,21 +77,29 @@ class Reload:
         """Returns the state that ``read`` restores, with the attributes of the old one that are still valid. ``initial`` is
         a new state. After an exception the old state is unchanged."""
         new, unshared = read(), object()
+        kept = self._keep_attributes(new, initial, None)
         # The program may refer to the outermost object. So keep that, unless something depends on the new one's identity.
-        is_replaced = sys.getrefcount(new) > sys.getrefcount(unshared) or weakref.getweakrefcount(new) or hasattr(new, "__del__")
-        replaced = _Search({id(self._old)}, [id(self._replica)]) if is_replaced else None
-        for t, before, after, first in self._objects(new, initial):
-            for name, value in _own_values(before).items():
-                is_left_out = name in t.local or self._is_unstored(t, name, value)
-                if is_left_out and self._is_valid(t, name, value, after, first) and not (replaced and replaced.is_reached_by(value)):
-                    set_local(after, name, value)
-        if is_replaced:
+        if sys.getrefcount(new) > sys.getrefcount(unshared) or weakref.getweakrefcount(new) or hasattr(new, "__del__"):
+            outermost = _Search({id(self._old)}, [id(self._replica)])
+            if any(map(outermost.is_reached_by, kept)):
+                self._keep_attributes(new := read(), initial, outermost)
             return new
         for name, value in attributes_of(new).items():
             set_attribute(self._old, name, value)
         for name in attributes_of(self._old).keys() - attributes_of(new).keys():
             object.__delattr__(self._old, name)
         return self._old
+
+    def _keep_attributes(self, new: Any, initial: Any, outermost: _Search | None) -> list[Any]:
+        """Gives a new state the old values that are still valid, and returns them. ``outermost`` finds further invalid ones."""
+        kept = []
+        for t, before, after, first in self._objects(new, initial):
+            for name, value in _own_values(before).items():
+                is_left_out = name in t.local or self._is_unstored(t, name, value)
+                if is_left_out and self._is_valid(t, name, value, after, first) and not (outermost and outermost.is_reached_by(value)):
+                    set_local(after, name, value)
+                    kept.append(value)
+        return kept
 
     def _is_unstored(self, t: Type, name: str, value: Any) -> bool:
         return name in self._unstored and name not in t.keys and not self._is_data(value)
