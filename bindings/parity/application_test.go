@@ -51,7 +51,7 @@ func finalizeByHand(c *cluster) {
 	server := c.servers[1]
 	server.expect("add MS 5", "ok 5")
 	server.expect(upgradeRequest(oarlock.UpgradeShow), "ok 1 false false 0")
-	server.expect(upgradeRequest(oarlock.UpgradeHold), "error failed .*finaliz.*")
+	server.expect(upgradeRequest(oarlock.UpgradeHold), "ok 1 false true 0")
 	server.expect(upgradeRequest(oarlock.UpgradeFinalizeHeld), "ok 1 true true 0")
 	server.expect("add MS 1", "ok 6")
 	server.expect(upgradeRequest(oarlock.UpgradeRelease), "ok 2 true false 0")

@@ -21,6 +21,7 @@ static void perform_work(const oar_work *w) {
         CHECK(w->entry_count <= 256 && w->data == (const void *)w->entries && w->data_len >= w->entry_count * sizeof(oar_entry));
         for (size_t i = 0; i < w->entry_count; i++) {
             const oar_entry *e = &w->entries[i];
+            CHECK(e->level == (w->level == 0 ? 1 : w->level));
             const char *end = (const char *)w->data + w->data_len;
             CHECK(e->command_len == 0 || ((const char *)e->command > (const char *)w->data && (const char *)e->command + e->command_len <= end));
             if (e->command_len == 4 && memcmp(e->command, "fail", 4) == 0) {

@@ -145,6 +145,35 @@ static void a_later_release_adds_a_schema_without_declaring_a_level(void) {
     OK(oar_config_free(config));
 }
 
+static uint64_t entry_level;
+
+static oar_status apply_noting_level(void *m, const oar_entry *entries, size_t count, oar_results *results) {
+    PUT(entry_level, entries[count - 1].level);
+    return machine_full.apply(m, entries, count, results);
+}
+
+static void entries_have_the_level_that_a_machine_without_a_schema_declares(void) {
+    const char *const no_items[] = {NULL};
+    const struct {
+        oar_declaration declaration;
+        uint64_t level;
+    } cases[] = {{{.level_max = 0}, 3}, {{.level_max = 2}, 2}, {{.schema = no_items}, 2}, {{.schema = no_items, .level_max = 3}, 3}};
+    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+        struct machine m;
+        oar_client *client;
+        oar_declaration declaration = cases[i].declaration;
+        oar_state_machine callbacks = machine_full;
+        declaration.struct_size = sizeof declaration;
+        callbacks.declaration = &declaration, callbacks.apply = apply_noting_level;
+        machine_init(&m);
+        oar_server *server = start_single_with_client(&callbacks, &m, &client);
+        OK(oar_client_propose(client, NULL, "+5", 2, WAIT_MAX, NULL, NULL));
+        OK(oar_client_free(client));
+        OK(oar_server_free(server));
+        CHECK(entry_level == cases[i].level);
+    }
+}
+
 static void invalid_arguments_change_nothing(void) {
     struct machine m;
     oar_client *client;
@@ -204,6 +233,7 @@ const struct test upgrades_tests[] = {
     TEST(upgrades, only_a_machine_that_declares_a_level_gets_it),
     TEST(upgrades, a_python_class_that_cannot_declare_its_level_is_refused),
     TEST(upgrades, a_later_release_adds_a_schema_without_declaring_a_level),
+    TEST(upgrades, entries_have_the_level_that_a_machine_without_a_schema_declares),
     TEST(upgrades, invalid_arguments_change_nothing),
     TEST(upgrades, a_timeout_or_close_ends_the_wait),
     {NULL, NULL},

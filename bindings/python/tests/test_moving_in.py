@@ -52,7 +52,7 @@ def test_a_replicated_object_becomes_the_state_of_a_new_cluster(options, tmp_pat
         oarlock.Node(options(3), 3, Counter(), application="counter").create_from_backup(path)
 
 
-@pytest.mark.parametrize("start, ran", [("level 2", 2), ("empty", 2), ("default", 1), ("raised", 2), ("not finalized", 1)])
+@pytest.mark.parametrize("start, ran", [("empty", 2), ("default", 2), ("level 1", 2), ("kept at level 1", 1), ("kept at level 0", 1)])
 def test_an_inner_call_runs_the_active_version_from_level_2(options, tmp_path, start, ran):  # noqa: F811
     @oarlock.replicated(strict=True)
     class Orders:
@@ -71,17 +71,17 @@ def test_an_inner_call_runs_the_active_version_from_level_2(options, tmp_path, s
         def add_inside(self) -> tuple[int, int]:
             return self.add(), self.count
 
-    filled, imports = Orders(), start not in ("empty", "not finalized")
+    filled, imports = Orders(), start not in ("empty", "kept at level 0")
     filled.count = 7
-    oarlock.backup_machine(tmp_path / "first.backup", filled, **{"level": 2} if start == "level 2" else {})
+    oarlock.backup_machine(tmp_path / "first.backup", filled, level=1 if start.endswith("level 1") else 0)
     own = options(
-        1, address="", members={1: options(1).address}, settings={"testing.keep_level": start == "not finalized"},
+        1, address="", members={1: options(1).address}, settings={"testing.keep_level": start.startswith("kept")},
         **{"initial_backup": tmp_path / "first.backup"} if imports else {},
     )  # fmt: skip
     for _ in range(2):  # The restart replays the entries of lower levels.
         with oarlock.serve(Orders, own, 1, timeout=TIMEOUT) as orders:
-            if start == "raised":
-                oarlock.node_of(orders).upgrade(oarlock.UpgradeAction.LEVEL_2, TIMEOUT)
+            if start == "level 1":
+                wait_until(lambda: oarlock.node_of(orders).upgrade(timeout=TIMEOUT).level == 3)
             assert orders.add_inside() == (ran, 7 * imports)
 
 

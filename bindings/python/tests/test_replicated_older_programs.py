@@ -36,8 +36,10 @@ class Wrapper(oarlock.StateMachine):
         return b"live" if words.copy() is words.entries else b"copy"
 
 
-def test_objects_inside_another_state_machine_keep_level_1(serve):
-    server, released = serve(Wrapper()), started()
+def test_objects_inside_another_state_machine_keep_level_1_below_level_3(serve):
+    server, released = serve(Wrapper(), testing_keep_level=True), started()
+    with server.client() as client:
+        client.upgrade(oarlock.UpgradeAction.LEVEL_2, TIMEOUT)
     for name in ("sell", "sell", "close_day", "close_day", "lock"):
         assert unpack(server.propose(released.model.methods[name].encode_call((), {}), TIMEOUT)) == execute(released, 1, name)
     assert server.query(b"", TIMEOUT) == b"live"

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import os
 import random
-import re
 import tracemalloc
-import warnings
 
 import legacy_history
 import one_replica
@@ -115,17 +113,6 @@ def test_a_plain_class_has_the_schema_and_the_states_of_its_dataclass(seed, leve
         assert programs[0].describe(first.state) == programs[1].describe(second.state)
         assert first.state_hash() == second.state_hash()
         change(rng, first, second)
-
-
-@pytest.mark.parametrize("loose", [0, 0.3])
-@pytest.mark.parametrize("seed", SEEDS)
-def test_warnings_name_exactly_the_fields_whose_initial_values_depend_on_the_level(seed, loose):
-    with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always")
-        program = Program(random_root(random.Random(seed), GENERATIONS), 0, 0, loose)
-    old, new = (vars(one_replica.start(oarlock.Replica(program.kind), None, level).state) for level in (1, 2))
-    changed = {name for name in new if program.describe(old[name]) != program.describe(new[name])}
-    assert {re.match(r"State\.(\w+)", str(warning.message))[1] for warning in caught} == changed
 
 
 @pytest.mark.parametrize("seed", SEEDS)

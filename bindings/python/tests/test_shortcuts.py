@@ -289,7 +289,7 @@ def asked(monkeypatch):
 
 def finalized_client(cluster):
     client = cluster.client()
-    wait_until(lambda: client.upgrade(timeout=TIMEOUT).level == 2)
+    wait_until(lambda: client.upgrade(timeout=TIMEOUT).level == 3)
     return client
 
 
