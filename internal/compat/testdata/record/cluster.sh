@@ -3,7 +3,14 @@
 set -eu
 command=$1 data=$2
 work=$(mktemp -d)
-trap 'for file in "$work"/*.pid; do [ ! -f "$file" ] || kill -KILL "$(cat "$file")"; done; rm -rf "$work"' EXIT
+
+clean_up() {
+	for file in "$work"/*.pid; do
+		[ ! -f "$file" ] || kill -KILL "$(cat "$file")"
+	done
+	rm -rf "$work"
+}
+trap clean_up EXIT
 mkdir "$work/kept"
 cd "$work/kept"
 
