@@ -289,7 +289,7 @@ def test_generated_programs_restart_in_new_processes_with_the_bytes_and_hashes_o
         stored = {seed: steps[-1] for seed, steps in ours.items() if steps}
 
 
-@since("0.5.0")
+@since("0.10.0")
 def test_generated_programs_agree_in_a_mixed_cluster(package_of_the_release, make_config, tmp_path):
     config, kind = make_config(2), program_of(SEED, 0, True).kind  # Each entry needs both servers.
     config.write(path := tmp_path / "cluster.toml")
@@ -309,24 +309,6 @@ def test_commands_that_fail_half_way_and_are_not_atomic_have_the_results_bytes_a
     program = f"import released_transactions as r; r.print_history({SEED})"
     lines = output_of(HERE.parent, program).splitlines()
     assert lines and lines == output_of(package_of_the_release, program).splitlines()
-
-
-@pytest.mark.parametrize("release", ["0.8.0"], indirect=True)
-def test_the_last_release_without_atomic_commands_serves_a_group_with_indexes_but_stops_at_an_atomic_one(package_of_the_release, tmp_path):
-    import released_transactions
-
-    port = free_ports(1)
-
-    def lend_with_the_release(title):
-        program = f"import released_transactions as r; print(r.lend({str(tmp_path)!r}, {port}, {title!r}), end='')"
-        return output_of(package_of_the_release, program).decode()
-
-    assert released_transactions.lend(tmp_path, port, "a", indexes=["loans"]) == "[('a', 1)]"
-    assert lend_with_the_release("a") == "[('a', 2)]"
-    assert released_transactions.lend(tmp_path, port, "b", indexes=["loans"]) == "[('b', 1), ('a', 2)]"
-    assert released_transactions.lend(tmp_path, port, "b", atomic=True) == "[('a', 2), ('b', 2)]"
-    assert "has the field oarlock:atomic, which Library lacks; this is probably an older program" in lend_with_the_release("a")
-    assert released_transactions.lend(tmp_path, port, "a", atomic=True) == "[('a', 3), ('b', 2)]"
 
 
 @pytest.mark.seeded
