@@ -12,6 +12,7 @@ import (
 	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/server/servertest"
@@ -46,7 +47,7 @@ func TestRepairIsActivatedWithoutASnapshotUnlessTheVersionOrAStoredTypeChanges(t
 		days := func(s *agenda) *map[time.Time]bool { return &s.Days }
 		first := agendaModel(days)
 		program := first.New
-		cluster := startAtLevel(t, 2, &program)
+		cluster := startAtLevel(t, wire.LevelMax, &program)
 		_, err := first.Propose(t.Context(), cluster, true)
 		require.NoError(t, err)
 

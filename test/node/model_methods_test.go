@@ -12,6 +12,7 @@ import (
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/internal/bubble"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/server/servertest"
 	"github.com/oarlock/oarlock/statemachine"
@@ -57,7 +58,7 @@ func TestProblemOfACallLeavesThePastProtected(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		before, after := countingModel[password, int](500), countingModel[password, int](0)
 		command, program := before.Encode("secret"), before.New
-		cluster := startAtLevel(t, 2, &program)
+		cluster := startAtLevel(t, wire.LevelMax, &program)
 		_, err := cluster.Propose(t.Context(), command)
 		require.NoError(t, err)
 		checkStates(t, cluster)
@@ -101,7 +102,7 @@ func TestEnumThatGainsMarshalTextStaysANumber(t *testing.T) {
 
 // With 0.3.0, such a model worked for callers that read the text.
 func TestEnumThatWasAlwaysTextStaysTextUntilTheModelIsStrict(t *testing.T) {
-	for _, level := range []uint64{1, 2} {
+	for _, level := range []uint64{1, wire.LevelMax} {
 		bubble.Test(t, func(t *testing.T) {
 			m := countingModel[bool, rank](0)
 			program := m.New
@@ -164,7 +165,7 @@ func TestReplayWithoutADroppedFieldIsComparedByTheOtherFields(t *testing.T) {
 				return 0, nil
 			})
 			program := old.New
-			cluster := startAtLevel(t, 2, &program)
+			cluster := startAtLevel(t, wire.LevelMax, &program)
 			_, err := old.Propose(t.Context(), cluster, 10)
 			require.NoError(t, err)
 			checkStates(t, cluster)

@@ -24,6 +24,7 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/sharedport"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/pebblestate"
@@ -78,11 +79,11 @@ func TestNodeRefusesAFilledModelBeforeItCreatesAStore(t *testing.T) {
 
 func TestClusterContinuesFromTheBackupOfAModel(t *testing.T) {
 	t.Parallel()
-	t.Run("default level", func(t *testing.T) { continueFromTheBackupOfAModel(t, 0, 1) })
-	t.Run("level 2", func(t *testing.T) { continueFromTheBackupOfAModel(t, 2, 2) })
+	t.Run("default level", func(t *testing.T) { continueFromTheBackupOfAModel(t, 0) })
+	t.Run("level 2", func(t *testing.T) { continueFromTheBackupOfAModel(t, 2) })
 }
 
-func continueFromTheBackupOfAModel(t *testing.T, levelOption, level uint64) {
+func continueFromTheBackupOfAModel(t *testing.T, levelOption uint64) {
 	t.Parallel()
 	ctx, file := testcluster.Context(t), filepath.Join(t.TempDir(), "shop.backup")
 	const index = 1 << 51 // beyond the number that a restore takes from the clock
@@ -114,7 +115,7 @@ func continueFromTheBackupOfAModel(t *testing.T, levelOption, level uint64) {
 	require.True(t, check.Agrees())
 	upgrade, err := nodes[1].Upgrade(ctx, oarlock.UpgradeShow)
 	require.NoError(t, err)
-	require.Equal(t, level, upgrade.Level)
+	require.EqualValues(t, wire.LevelMax, upgrade.Level)
 
 	// Such a backup also replaces the state of a running cluster. A machine that was never used has run its migrations
 	// too.
@@ -159,9 +160,7 @@ func TestClusterContinuesFromTheBackupOfADurableMachine(t *testing.T) {
 	// The storage of a stopped server brings its index and its cluster time along.
 	applied := nodes[1].Status().Applied
 	require.NoError(t, nodes[1].Close())
-	_, err = oarlock.BackupMachine(ctx, file+"2", last, oarlock.MachineBackupOptions{Level: 2})
-	require.ErrorContains(t, err, "records level 1, not level 2")
-	info, err := oarlock.BackupMachine(ctx, file+"2", last, oarlock.MachineBackupOptions{})
+	info, err := oarlock.BackupMachine(ctx, file+"2", last, oarlock.MachineBackupOptions{Level: 2}) // The stored level wins.
 	require.NoError(t, err)
 	require.GreaterOrEqual(t, uint64(info.Last), applied)
 	require.Positive(t, info.Snapshot.Time)
@@ -192,7 +191,7 @@ func TestFailedBackupOfAMachineLeavesNoFile(t *testing.T) {
 		require.Equal(t, 1, m.closed)
 	}
 	for want, o := range map[string]oarlock.MachineBackupOptions{
-		"too high": {Index: 1 << 52}, "only version 1": {Version: 2}, "lower the level": {Level: 3},
+		"too high": {Index: 1 << 52}, "only version 1": {Version: 2}, "lower the level": {Level: wire.LevelMax + 1},
 	} {
 		_, err := oarlock.BackupMachine(ctx, file, &counter{}, o)
 		require.ErrorContains(t, err, want)
