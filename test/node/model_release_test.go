@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"fmt"
 	"os"
 	"path/filepath"
 	"testing"
@@ -94,6 +95,7 @@ func TestStoreOfTheReleaseReplaysToTheSameStatesAndResults(t *testing.T) {
 				}
 				journal := &depotJournal{}
 				o.Machine = journaledMachine{depotModel().New().(modelMachine), journal}
+				o.Settings = map[string]string{"testing.keep_level": fmt.Sprint(!finalized)} // A rise would end with a snapshot.
 				node, err := oarlock.Start(o)
 				require.NoError(t, err)
 				closeAtCleanup(t, node)
