@@ -93,8 +93,7 @@ func (u *upgrades) needsCheck() bool {
 // ownObstacle returns the most serious reason why this replica may still need the previous program.
 func (u *upgrades) ownObstacle() obstacle {
 	r, s := u.r, &u.readiness
-	early := &r.replay.early
-	s.hasReplayed = s.hasReplayed || early.hasCaughtUp() && r.applied >= u.storedCommit
+	s.hasReplayed = s.hasReplayed || r.replay.early.hasCaughtUp() && r.applied >= u.storedCommit
 	switch {
 	case r.witness.on, errors.Is(r.stopErr, ErrClosed):
 		return obstacleNone
@@ -102,13 +101,13 @@ func (u *upgrades) ownObstacle() obstacle {
 		return obstacleStopped
 	case r.replay.rejectsProgram() || r.replay.rows.isMissing():
 		return obstacleReplayDiffers
-	case early.problem() != nil:
+	case r.replay.early.problem() != nil:
 		return obstacleEarlyWrites
 	case s.isChecked && !s.hasAgreed && !r.checkLeader.isAlone():
 		return obstacleStateDiffers
 	case !s.hasReplayed || !r.hasState():
 		return obstacleReplaying
-	case r.replay.isComparing() || early.withholds(early.writes()):
+	case r.replay.isComparing() || r.replay.early.withholds(r.replay.early.writes()):
 		return obstacleComparing
 	case u.needsCheck():
 		return obstacleUnchecked
