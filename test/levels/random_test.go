@@ -338,7 +338,7 @@ func TestSmtestRunsAWrappedModelAtTheNewestLevel(t *testing.T) {
 			result := passBare(inner, e)
 			if last.Level == 0 {
 				last = e
-				require.Equal(t, wire.LevelMax == 3, hasMark(t, inner))
+				require.True(t, hasMark(t, inner))
 			}
 			return result
 		}}

@@ -39,7 +39,6 @@ func startReplica(t *testing.T, h host) *replica {
 	r := &replica{t: t}
 	r.machine = h.newMachine(newDepotModel(func(s sight) { r.seen = s }).New)
 	r.applier = apply.New(t.Context(), apply.Config{Group: 1, Machine: r.machine, Snapshots: &r.file})
-	r.applier.Program().LevelMax = wire.LevelReload
 	require.NoError(t, r.applier.Program().AnnounceEmpty())
 	return r
 }

@@ -100,6 +100,7 @@ type typedMachine interface {
 // traceOf returns the items with a prefix, and a checksum of the whole schema, the command, its answer, the snapshot and the hash.
 func traceOf(t *testing.T, machine oarlock.StateMachine, command []byte, prefix string) string {
 	m := machine.(typedMachine)
+	require.NoError(t, m.SetSchema(statemachine.Schema{Items: m.Schema(), Level: 2}))
 	all := bytes.NewBufferString(fmt.Sprintf("%q %x %x", m.Schema(), command, m.Apply(oarlock.Entry{Command: command})))
 	snapshot, err := m.Snapshot()
 	require.NoError(t, err)
