@@ -80,10 +80,11 @@ func (u *upgrades) keepsLevel() bool { return u.isHeld() || u.r.group.InternalKe
 
 func (u *upgrades) hasHigherLevel() bool { return u.r.applier.Rules().Level < u.own.LevelMax }
 
-// needsCheck reports whether a rise needs a state check that this replica lacks.
+// needsCheck reports whether a rise needs a state check that this replica lacks. One that disagreed is repeated, because the
+// member that differed may have been removed since.
 func (u *upgrades) needsCheck() bool {
 	r := u.r
-	if u.readiness.isChecked || !r.checks.hasHasher || !u.hasHigherLevel() {
+	if u.readiness.hasAgreed || !r.checks.hasHasher || !u.hasHigherLevel() {
 		return false
 	}
 	isOther := func(m raft.Member) bool { return !r.isSelf(m) && !r.isWitness(m) }
@@ -154,10 +155,23 @@ func (u *upgrades) publishObstacle() {
 			own = obstacleHeld
 		}
 	}
+	if own != obstacleNone && u.hasLeftGroup() { // No leader would ever end its obstacle, and no group needs its state.
+		own = obstacleNone
+	}
 	if own != u.readiness.published {
 		u.readiness.published = own
 		r.shared.obstacles.set(r.group.ID, own)
 	}
+}
+
+// hasLeftGroup reports whether this replica's store has been removed from its group, or replaced.
+func (u *upgrades) hasLeftGroup() bool {
+	r := u.r
+	if members := r.membership.Members(); len(members) > 0 && !slices.ContainsFunc(members, r.isSelf) {
+		return true
+	}
+	refusal := r.node.Status().Refused.Reason
+	return refusal == raft.RefusalRemoved || refusal == raft.RefusalUnrecognizedStore
 }
 
 func (o *groupObstacles) set(group raft.GroupID, own obstacle) {

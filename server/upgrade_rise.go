@@ -50,8 +50,9 @@ func (u *upgrades) planRise(now time.Duration, active wire.Rules, programs []mem
 	case !allowed:
 	case !isReady || !u.hasFreshReports(now):
 		if u.isRiseNear(now, programs) {
-			// After a start of all servers, the first commands get the new rules. During a rollout, commands continue.
-			l.polling, l.pausing = true, !u.hasServed()
+			// After a start of all servers, the first commands get the new rules. During a rollout, commands continue,
+			// also after a change of leader.
+			l.polling, l.pausing = true, !u.hasServed() && !u.hasFollowed
 		}
 	case !u.reloadsAtRise() || u.acceptTrial(now, true, true):
 		l.due = &next

@@ -130,6 +130,23 @@ func TestLevelWaitsWhileReplicasDifferAlthoughNoReplayShowsIt(t *testing.T) {
 	})
 }
 
+func TestIdleGroupRisesOnceTheReplicaThatDiffersIsRemoved(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := startPreviousTills(t, 3, defaultOptions)
+		odd := c.others(c.leader())[0]
+		c.restart(odd, byClose, tillProgram{surcharge: 1})
+		c.sell(1)
+		for _, m := range c.others(odd) {
+			c.restart(m, byClose, tillProgram{})
+		}
+		requireWaits(t, c.settled(), previousLevel, "have not agreed")
+		odd.stop()
+		c.mustChange(removeMember(odd))
+		time.Sleep(time.Minute)
+		require.EqualValues(t, wire.LevelMax, c.settled().Level)
+	})
+}
+
 func TestDismissalOfADifferentReplayLetsTheLevelRise(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := startPreviousTills(t, 1, defaultOptions)
@@ -276,5 +293,27 @@ func TestDefaultGroupKeepsTheWayBackOfTheOtherGroups(t *testing.T) {
 				require.EqualValues(t, wire.LevelMax, m.statusOf(id+1).Upgrade.Level)
 			}
 		}
+	})
+}
+
+func TestDefaultGroupDoesNotWaitForAReplicaThatHasLeftItsGroup(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newGroupCluster(t, 3, 2, server.GroupOptions{})
+		program := previousTill
+		c.machineOf = func(*member, raft.GroupID) statemachine.StateMachine { return &till{tillProgram: program} }
+		c.startAll()
+		c.atLeader(func(ctx context.Context, s *server.Server) error {
+			_, err := s.ChangeMembership(ctx, 2, raft.MembershipChange{Changes: []raft.Change{removeMember(c.members[2])}})
+			return err
+		})
+		time.Sleep(20 * time.Second)
+		program = tillProgram{}
+		for _, m := range c.members {
+			m.stopBy(byKill)
+		}
+		c.startAll()
+		time.Sleep(20 * time.Second)
+		require.EqualValues(t, wire.LevelMax, c.members[0].statusOf(1).Upgrade.Level)
+		require.EqualValues(t, wire.LevelMax, c.members[0].statusOf(2).Upgrade.Level)
 	})
 }
