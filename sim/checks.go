@@ -91,7 +91,7 @@ var (
 	checkRollbackEnds          = &check{82, "when nothing fails, a rollback succeeds, and every upload is closed", nil}
 	checkRules                 = &check{83, "every server executes each entry under the version and the schema of the log, and only if its program has that version", nil}
 	checkActivation            = &check{84, "a version or a schema item is activated only after every member has reported it", nil}
-	checkHold                  = &check{85, "a hold stops activations, and a group that waits for the operator does not finalize by itself", nil}
+	checkHold                  = &check{85, "a hold stops activations and rises, and only the operator ends it", nil}
 	checkActivates             = &check{86, "when nothing fails, a new group finalizes, and a group activates what all its members have", nil}
 	checkAdmission             = &check{87, "a command is executed only if the leader has admitted it under the rules of its entry", nil}
 	checkUnfitVoter            = &check{88, "a server whose program lacks the active version does not become a voter", unfitVoter}
@@ -113,6 +113,9 @@ var (
 
 	checkLogBudget   = &check{120, "when nothing fails, the logs of a server with several groups fit one budget", nil}
 	checkSnapshotDue = &check{121, "when nothing fails, the entries after a snapshot stay within their limit, also across restarts", nil}
+
+	checkRise  = &check{160, "a level rises by itself only by one, in an entry of its own, and when all members are ready and agree", nil}
+	checkRises = &check{161, "when nothing fails, a group that is not held reaches the highest level that all its members have", nil}
 
 	checkWitnessIdle     = &check{140, "a witness executes nothing, appends no request, and takes no transfer", witnessExecutesNothing}
 	checkWitnessPassesOn = &check{141, "writes that only witnesses still have reach the remaining server", nil}
@@ -141,6 +144,7 @@ var allChecks = []*check{
 	checkWakeUp, checkWaiterForward, checkWaiterLeaves,
 	checkSlowElects, checkSlowKeeps, checkSlowServes, checkSlowCatchUp, checkSlowTransfer, checkEconomy,
 	checkWitnessIdle, checkWitnessPassesOn, checkWitnessCompacts,
+	checkRise, checkRises,
 }
 
 // turnChecks lists the rules that are checked after every turn of a replica.

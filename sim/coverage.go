@@ -121,6 +121,11 @@ const (
 	sawSchemaChanged
 	sawFinalizedLater
 	sawLevelRaised
+	sawRise
+	sawRiseWithWitness
+	sawRiseWithLearner
+	sawLevelZeroHeld
+	sawRiseAfterCure
 	sawInitialState
 	sawHoldReleased
 	sawVersionStop
@@ -214,6 +219,11 @@ var situationNames = [situationCount]string{
 	sawSchemaChanged:     "a schema was changed",
 	sawFinalizedLater:    "a group with a state was finalized",
 	sawLevelRaised:       "a finalized group rose to a higher level",
+	sawRise:              "a level rose by itself",
+	sawRiseWithWitness:   "a level rose by itself in a group with a witness",
+	sawRiseWithLearner:   "a level rose by itself in a group with a learner",
+	sawLevelZeroHeld:     "a group was held at level 0",
+	sawRiseAfterCure:     "a rise waited for a replica that differed",
 	sawInitialState:      "an initial state was logged",
 	sawHoldReleased:      "a hold was released",
 	sawVersionStop:       "a replica stopped because its program lacked a version",

@@ -90,6 +90,7 @@ type machine struct {
 	program   *program
 	told      machineRules
 	toldLevel uint64
+	run       raft.RunID           // the process run of its server
 	admitted  map[uint32]admission // the latest admission result for each command, by command number
 }
 
@@ -140,6 +141,7 @@ func (m *machine) Apply(e statemachine.Entry) []byte {
 
 func (m *machine) apply(e statemachine.Entry) []byte {
 	m.checkRulesAt(e.Index)
+	m.checkLevelOf(e)
 	c := decodeCommand(e.Command)
 	cell := &m.cells[c.key%keysMax]
 	was := cell.register

@@ -373,7 +373,7 @@ func (p *Plan) String() string {
 		fmt.Fprintf(&b, "  %v\n", &p.rollbacks[i])
 	}
 	if u := &p.upgrade; len(u.programs) > 0 {
-		fmt.Fprintf(&b, "  programs %+v, at first %v, finalized manually %t\n", u.programs, u.initial, u.manualFinalize)
+		fmt.Fprintf(&b, "  programs %+v, at first %v\n", u.programs, u.initial)
 	}
 	for i := range p.upgrade.steps {
 		fmt.Fprintf(&b, "  %v\n", &p.upgrade.steps[i])

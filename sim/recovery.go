@@ -71,6 +71,7 @@ func (w *world) runRecoveryPhase() {
 	w.waitFor(w.answerTimeout()+w.fullCacheAllowance(), checkAnswered, func() string { return describeUnanswered(w.oracle.ops) })
 	w.waitFor(within, checkConverges, w.convergenceCondition())
 	w.waitFor(within, checkRemovalKnown, w.wrongRemovalStatus)
+	w.waitForRises()
 	switch {
 	case w.plan.environment != nil:
 		w.countSituation(sawSlowRecovery)

@@ -79,7 +79,7 @@ func (w *world) checkIdlePeriod(d time.Duration) {
 // because the majority may depend on that server, and its last chunk request may have been lost.
 func (w *world) waitForProbes(calls []*op) {
 	missing := func() string { return describeUnanswered(calls) }
-	began, within := w.now, w.probeTimeout()
+	began, within := w.now, w.probeTimeout()+w.firstCommandDelay()
 	for w.failure == nil && w.now < began+within && !w.isFetchingSnapshot() && missing() != "" {
 		w.runUntil(w.now + 20*time.Millisecond)
 	}

@@ -9,7 +9,6 @@ import (
 
 	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/wire"
-	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
@@ -57,8 +56,6 @@ func upgradeEntryBytes(programs []program) int {
 func newUserUpgrade(p *Plan, programs []program, r *rand.Rand) upgradePlan {
 	u := upgradePlan{programs: programs, initial: []int{0}, complete: len(programs) - 1}
 	at := p.Trouble / 8
-	// Finalize explicitly, because a fault may have kept the new group from finalizing automatically.
-	u.steps = []upgradeStep{{at: at, action: server.UpgradeFinalize}}
 	for _, k := range r.Perm(p.Servers * u.complete) {
 		at += randomDuration(r, p.Trouble/time.Duration(p.Servers+1))
 		u.steps = append(u.steps, upgradeStep{at: at, server: k, program: 1, downFor: randomDuration(r, 3*p.ElectionTimeoutMax)})

@@ -105,6 +105,8 @@ func (w *world) runWitnessScenarios(within time.Duration) {
 	w.checkIdlePeriod(6 * w.plan.ElectionTimeoutMax)
 	w.checkSnapshotsAndMembership()
 	w.waitFor(leaderWaitTimeouts*w.plan.ElectionTimeoutMax, checkActivates, w.pendingActivation)
+	w.releaseAll()
+	w.waitForRises()
 	w.checkCalmRollback()
 	if w.allMembersHealthy(0) && len(w.fullVoters()) > 1 {
 		w.checkSingleFault()

@@ -3,6 +3,7 @@ package shardsim
 import (
 	"bytes"
 	"encoding/binary"
+	"hash/crc32"
 	"io"
 	"maps"
 	"slices"
@@ -36,6 +37,9 @@ func (m *listMachine) Apply(e statemachine.Entry) []byte {
 
 // Query implements statemachine.StateMachine.
 func (*listMachine) Query([]byte) ([]byte, error) { return nil, nil }
+
+// StateHash implements statemachine.Hasher. Automatic checks are off, so only the requests of a rise compare it.
+func (m *listMachine) StateHash() uint64 { return uint64(crc32.ChecksumIEEE(m.writes)) }
 
 type listSnapshot struct{ *bytes.Reader }
 

@@ -29,6 +29,7 @@ func (w *world) settle() {
 		}
 		return w.unsettled()
 	})
+	w.waitFor(checkRises, w.unrisen)
 	probes := make(map[raft.GroupID]*write)
 	w.waitFor(checkRests, func() (problem string) {
 		for _, r := range w.oracle.state.Groups {

@@ -62,7 +62,7 @@ type shape struct {
 	zones    int
 	slots    int
 	logBytes int64
-	manual   bool // an operator must finalize the default group
+	old      bool // the servers begin with a release whose levels do not rise by themselves
 	restless bool // the operator mostly moves replicas, and often reverses moves in progress
 
 	replaceAfter time.Duration // see placement.Config
@@ -70,13 +70,14 @@ type shape struct {
 
 type world struct {
 	shape
-	random *rand.Rand
-	now    time.Duration
-	events eventHeap
-	count  uint64
-	trace  io.Writer // may be nil
-	result Result
-	calm   bool // the faults have ended
+	random   *rand.Rand
+	now      time.Duration
+	events   eventHeap
+	count    uint64
+	trace    io.Writer // may be nil
+	result   Result
+	calm     bool // the faults have ended
+	upgraded bool // servers no longer start with the old release
 
 	hosts      []*host // all stores that have ever existed
 	cuts       []*cut
@@ -98,7 +99,7 @@ func Run(seed uint64, trace io.Writer) (result *Result) {
 	w.shape = shape{
 		trouble: 6*time.Second + w.upTo(10*time.Second), delay: pick[time.Duration](w, 2, 8, 30) * time.Millisecond,
 		late: pick(w, 0, 0.05, 0.2), fragile: pick(w, 0, 0.02, 0.06), zones: pick(w, 0, 0, 2, 3), slots: pick(w, 2, 256),
-		logBytes: pick[int64](w, 1<<10, 1<<20), manual: w.chance(0.1), restless: w.chance(0.4),
+		logBytes: pick[int64](w, 1<<10, 1<<20), old: w.chance(0.3), restless: w.chance(0.4),
 		replaceAfter: pick(w, 0, 5*timeout),
 	}
 	w.note("%+v", w.shape)
