@@ -12,6 +12,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/memlog"
 	"github.com/oarlock/oarlock/persistentlog/vfsdir"
@@ -77,10 +78,7 @@ func (o *rollout) restoreElsewhere(file []byte, release int, want plain) {
 func (o *rollout) exerciseRestored(s *server.Server, release int, want *plain) {
 	defer func() { require.NoError(o.t, s.CloseNow()) }()
 	time.Sleep(pause)
-	if want.active.level > s.Status().Groups[0].Upgrade.Level { // A restore keeps the level of its backup.
-		_, err := s.Upgrade(o.ctx, raft.DefaultGroup, server.UpgradeLevel2)
-		require.NoError(o.t, err)
-	}
+	require.EqualValues(o.t, wire.LevelMax, s.Status().Groups[0].Upgrade.Level, "violation: the level of the restored server")
 	got, err := s.Query(o.ctx, raft.DefaultGroup, nil)
 	require.NoError(o.t, err, "violation: the restored server serves no read")
 	require.Equal(o.t, fmt.Sprint(want.view(want.active)), string(got), "violation: the state of the restored server")

@@ -19,7 +19,7 @@ type program struct {
 	// cause matches the error or problem that reports the edit. It is empty if the manual allows the edit.
 	cause     string
 	withdrawn bool   // the release is deployed under a hold, and then taken back
-	level     uint64 // the group's level while the release is rolled out
+	level     uint64 // the group's lowest level while the release is rolled out
 	// removes is true if the edit removes something that entries in earlier backups need. forgets is true once that holds
 	// for later backups too.
 	removes, forgets bool

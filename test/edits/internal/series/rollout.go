@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/server/servertest"
@@ -66,13 +67,16 @@ func (o *rollout) run() {
 	o.cluster = servertest.Start(o.t, servertest.Options{
 		Servers: pick(o.r, 1, 3, 3, 3), Seed: o.r.Uint64(), FailuresExpected: true,
 		Configure: func(id raft.ServerID, options *server.Options) {
-			options.Group.InternalKeepsLevel, options.Logger = first.level == 1, o.newLogger(id)
+			options.Group.InternalKeepsLevel, options.Logger = o.series[o.runs[id]].level == 1, o.newLogger(id)
 		},
 		Machine: func(id raft.ServerID) statemachine.StateMachine { return o.newMachine(o.runs[id]) },
 	})
 	o.plain = plain{first, o.plain.view(first)}
 	time.Sleep(pause)
-	require.Equal(o.t, first.level, o.upgrade(client.UpgradeFinalize).Level)
+	if first.level == 1 {
+		o.upgrade(client.UpgradeFinalize)
+	}
+	o.requireLevel()
 	for next := 1; next < len(o.series); next++ {
 		o.uncovered, o.usedHistory = map[raft.ServerID]bool{}, false
 		o.call()
@@ -89,10 +93,22 @@ func (o *rollout) run() {
 			o.tryForbidden(next)
 		default:
 			o.deploy(next)
+			o.requireLevel()
 			restore()
 			o.requireNoAlarm()
 		}
 	}
+}
+
+// requireLevel checks the level after a rollout. The servers of a release with level 1 keep that, and all others raise it.
+func (o *rollout) requireLevel() {
+	want := uint64(wire.LevelMax)
+	if o.plain.active.level == 1 {
+		want = 1
+	}
+	status, err := o.cluster.Client().Upgrade(o.ctx, client.UpgradeShow)
+	require.NoError(o.t, err)
+	require.Equal(o.t, want, status.Level, "violation: the level, which waits for %v", status.LevelBlockers)
 }
 
 func (o *rollout) newMachine(release int) statemachine.StateMachine {
