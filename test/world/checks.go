@@ -44,6 +44,8 @@ func (w *world) check() {
 	}
 	if w.upgrade == upgradeHeld {
 		w.checkHold()
+	} else if !w.keepsLevel {
+		w.requireHighestLevel()
 	}
 	w.requireRunning(w.cluster.servers...)
 	if w.faultless {

@@ -247,7 +247,7 @@ func (w *world) sharedSettings(c *cluster) string {
 	put(true, "[log]\nrepair = %t\nsegment_bytes = \"1 MiB\"\nmemtable_bytes = \"1 MiB\"", w.autoRepair)
 	put(w.pebbleLog && !c.temporary, "kind = \"pebble\"")
 	put(w.shortLog, "[snapshots]\nlog_bytes = \"4 KiB\"\nkeep_bytes = \"8 KiB\"")
-	put(w.startsAtLevel1, "[testing]\nkeep_level = true")
+	put(w.keepsLevel, "[testing]\nkeep_level = true")
 	put(w.onDisk, "[kv]\nstorage = \"disk\"\ncache_bytes = \"1 MiB\"")
 	put(c.archive != "", "[archive]\nfull_interval = %q", w.fullInterval())
 	put(c.archive != "" && w.archive == archiveInServers, "directory = %q\nretention = %q", c.archive, retention)
@@ -278,6 +278,20 @@ func (w *world) createWorkload() {
 
 // createCluster sets up a cluster on empty machines as the manual describes, and starts its clients and archiver.
 func (w *world) createCluster(size int) {
+	w.keepsLevel = w.startsAtLevel1
+	w.beginCluster(size)
+	if w.startsAtLevel1 {
+		w.must("upgrade", "finalize", w.cluster.file)
+	}
+	if hasShards(w.shape) {
+		w.must(w.createSet(setName, w.shards)...)
+		w.dubious = append(w.dubious, period{0, w.Elapsed() + accuracy}) // Never restore a time before the shard set existed.
+	}
+	w.takeOver()
+}
+
+// beginCluster starts the servers of a new, empty cluster.
+func (w *world) beginCluster(size int) {
 	w.cluster = w.newCluster(size)
 	empty := make(state, len(w.ledgers))
 	if w.way == fromFile {
@@ -288,14 +302,6 @@ func (w *world) createCluster(size int) {
 	} else {
 		w.found(empty)
 	}
-	if w.startsAtLevel1 {
-		w.must("upgrade", "finalize", w.cluster.file, "--confirm", w.cluster.id.String())
-	}
-	if hasShards(w.shape) {
-		w.must(w.createSet(setName, w.shards)...)
-		w.dubious = append(w.dubious, period{0, w.Elapsed() + accuracy}) // Never restore a time before the shard set existed.
-	}
-	w.takeOver()
 }
 
 // takeOver starts the archiver and the client workload for a new cluster.

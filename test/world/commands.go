@@ -94,7 +94,7 @@ func (w *world) repeat(args ...string) (output string, err error) {
 			return nil
 		}
 		if w.startsAtLevel1 && strings.Contains(output, "the backup's indexes come from a clock") {
-			w.raiseLevel() // The error advises that.
+			w.finalizeLevel2() // The error asks for that level.
 		}
 		return err
 	})

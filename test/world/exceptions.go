@@ -25,7 +25,6 @@ type exception string
 const (
 	reportsDelayClose    exception = "reports of backups delay a shutdown"
 	voteOutlastsTransfer exception = "a successor's vote outlasts a transfer"
-	bootstrapIsCut       exception = "a pod crashes before it finalizes"
 	onlyLearnerHasState  exception = "only a learner has the state"
 )
 
@@ -110,33 +109,6 @@ func termsLostToSlowVotes(events []event, group raft.GroupID, after raft.Term) (
 		}
 	}
 	return raft.Term(len(lost))
-}
-
-// wasBootstrapCut reports whether a process of the founder was killed between its bootstrap and its finalization. A single
-// server waits only for its disk in between, so it must have been syncing for the whole time.
-func wasBootstrapCut(events []event, founder raft.ServerID) bool {
-	return slices.ContainsFunc(events, func(bootstrap event) bool {
-		p := bootstrap.process
-		if bootstrap.kind != beganBootstrap || bootstrap.server != founder || p.Status != virtual.Killed {
-			return false
-		}
-		hasFinalized := slices.ContainsFunc(events, func(e event) bool { return e.kind == finalized && e.process == p })
-		return !hasFinalized && coversPeriod(p.Syncs, period{bootstrap.at, p.EndedAt})
-	})
-}
-
-// finalizeCutBootstrap does what the manual asks for if the first pod has crashed before it could finalize its cluster.
-func (w *world) finalizeCutBootstrap() {
-	c := w.cluster
-	if c.way != asPod || w.startsAtLevel1 || !wasBootstrapCut(c.events, c.servers[0].id) {
-		return
-	}
-	var groups []struct{ Level uint64 }
-	w.decode(w.must("upgrade", "status", c.file, "--json"), &groups)
-	if groups[0].Level == 0 {
-		w.excuse(bootstrapIsCut)
-		w.must("upgrade", "finalize", c.file, "--level", "2", "--confirm", c.id.String())
-	}
 }
 
 // excusesSuccessfulStatus reports whether `oarlock status` may succeed with this output, although a group takes no writes.

@@ -80,43 +80,14 @@ func TestALostTermIsExcusedOnlyWithAllItsEvidence(t *testing.T) {
 	}
 }
 
-func TestAnUnfinalizedPodIsExcusedOnlyWithAllItsEvidence(t *testing.T) {
-	type run struct {
-		process         virtual.Process
-		bootstrap, next event
-	}
-	isExcused := func(change func(*run)) bool {
-		var r run
-		r.process = virtual.Process{
-			Status: virtual.Killed, EndedAt: 15 * time.Millisecond, Syncs: []virtual.Sync{syncOf("a", 10, 13), syncOf("b", 13, 16)},
-		}
-		r.bootstrap = event{kind: beganBootstrap, server: 1, at: 10 * time.Millisecond, process: &r.process}
-		r.next = event{kind: becameLeader, server: 1, at: 13 * time.Millisecond, process: &r.process}
-		change(&r)
-		return wasBootstrapCut([]event{r.bootstrap, r.next}, 1)
-	}
-	require.True(t, isExcused(func(*run) {}))
-	for name, change := range map[string]func(*run){
-		"the pod was not killed":         func(r *run) { r.process.Status = 0 },
-		"it was idle when it was killed": func(r *run) { r.process.EndedAt = time.Second },
-		"it had been idle before":        func(r *run) { r.process.Syncs[1].From += time.Millisecond },
-		"it had finalized":               func(r *run) { r.next.kind = finalized },
-		"it had only restarted":          func(r *run) { r.bootstrap.kind = becameCandidate },
-		"it was a joining pod":           func(r *run) { r.bootstrap.server = 2 },
-	} {
-		require.False(t, isExcused(change), name)
-	}
-}
-
 func TestOnlyLinesWithEvidenceBecomeEvents(t *testing.T) {
 	const ended = `msg="leadership transfer ended" server=1 group=7 term=4 peer=2`
 	for line, want := range map[string]event{
 		ended + ` error="it has failed"`: {kind: failedTransfer, group: 7, term: 4, successor: 2},
 		ended:                            {},
-		"msg=role server=1 group=7 term=4 role=candidate":     {kind: becameCandidate, group: 7, term: 4},
-		"msg=role server=1 group=7 term=4 role=pre-candidate": {},
-		"msg=membership server=1 group=1 term=0":              {kind: beganBootstrap, group: 1},
-		"msg=membership server=1 group=1 term=2 index=5":      {},
+		"msg=role server=1 group=7 term=4 role=candidate":      {kind: becameCandidate, group: 7, term: 4},
+		"msg=role server=1 group=7 term=4 role=pre-candidate":  {},
+		`msg="active version" server=1 group=1 term=2 level=3`: {kind: finalized, group: 1, term: 2},
 	} {
 		got, ok := parseEvent("level=INFO " + line + "\n")
 		require.Equal(t, want.kind != 0, ok, line)
@@ -127,8 +98,8 @@ func TestOnlyLinesWithEvidenceBecomeEvents(t *testing.T) {
 }
 
 func TestSceneMustHaveExactlyItsResult(t *testing.T) {
-	excused, failing := scene{name: "a", needs: bootstrapIsCut}, scene{name: "a", failure: "no cause"}
-	needed := []exception{bootstrapIsCut}
+	excused, failing := scene{name: "a", needs: onlyLearnerHasState}, scene{name: "a", failure: "no cause"}
+	needed := []exception{onlyLearnerHasState}
 	require.NoError(t, excused.judge(result{Exceptions: needed}))
 	require.Error(t, excused.judge(result{}))
 	require.Error(t, excused.judge(result{Exceptions: needed, Failure: &failure{Move: "a", What: "no cause"}}))

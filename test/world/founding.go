@@ -81,7 +81,6 @@ func (w *world) found(first state) {
 		return
 	}
 	w.awaitMembership(c.servers...)
-	w.finalizeCutBootstrap()
 	w.checkOneHistory()
 	w.checkRestoreReports()
 	c.noBootstrap = c.way == fromList && (w.oneIn(3) || c.noBootstrap) // With a placed backup, the servers may already run with it.

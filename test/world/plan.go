@@ -107,7 +107,7 @@ var moves = []move{
 	{"zone-status", 3, func(s shape) bool { return s.zones }, (*world).tryZoneLoss},
 	{"unfit-server", 2, func(s shape) bool { return s.model && hasShards(s) }, (*world).addUnfitServers},
 	{"upgrade", 5, hasModel, (*world).advanceUpgrade},
-	{"level", 3, func(s shape) bool { return s.startsAtLevel1 }, (*world).raiseLevel},
+	{"level", 8, func(s shape) bool { return s.startsAtLevel1 }, (*world).advanceLevel},
 	{"divergence", 2, func(s shape) bool { return s.model && !hasShards(s) && s.groups == 1 }, (*world).resolveDivergence},
 	{"certificates", 2, hasTLS, (*world).changeCertificates},
 	{"saturation", 8, isSlow, (*world).saturate},

@@ -29,7 +29,7 @@ func (w *world) advanceUpgrade() {
 	case w.upgrade == upgradeAhead:
 		w.upgrade = upgradeDone
 		if !w.oneIn(4) {
-			w.perform("upgrade", "hold", w.cluster.file)
+			w.hold()
 			w.upgrade = upgradeHeld
 		}
 		w.deploy(2, w.cluster.servers...)
@@ -60,18 +60,6 @@ func (w *world) advanceUpgrade() {
 	}
 }
 
-// raiseLevel raises the cluster to level 2, and requires that no group stays behind.
-func (w *world) raiseLevel() {
-	w.perform("upgrade", "finalize", w.cluster.file, "--level", "2", "--confirm", w.cluster.id.String())
-	var groups []struct{ Group, Level uint64 }
-	w.decode(w.must("upgrade", "status", w.cluster.file, "--json"), &groups)
-	for _, g := range groups {
-		if g.Level != 2 {
-			w.fail(ruleTruth, "a group has not reached the level", fmt.Sprintf("group %d has level %d", g.Group, g.Level))
-		}
-	}
-}
-
 // versions returns the active version of each group.
 func (w *world) versions() map[uint64]uint64 {
 	var groups []struct{ Group, Version uint64 }
@@ -85,6 +73,7 @@ func (w *world) versions() map[uint64]uint64 {
 
 // checkHold requires that the first release could still run every group.
 func (w *world) checkHold() {
+	w.checkHeldLevel()
 	for group, version := range w.versions() {
 		if version > 1 {
 			w.fail(rulePolicy, "a group has left the hold", fmt.Sprintf("group %d has version %d", group, version))

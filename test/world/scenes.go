@@ -35,6 +35,7 @@ var (
 	onePod    = shape{servers: 1, groups: 1, way: asPod, model: true, edit: editInitialValue, faults: faults}
 	oneListed = shape{servers: 1, groups: 1, way: fromList, faults: faults}
 	calmList  = shape{servers: 3, groups: 1, way: fromList, faultless: true}
+	oldTrio   = shape{servers: 3, groups: 1, way: fromFile, faults: faults}
 	diskTrio  = shape{servers: 3, groups: 1, way: fromFile, onDisk: true, shortLog: true, faults: faults}
 )
 
@@ -43,8 +44,8 @@ var scenes = []scene{
 	{name: "close-without-reports", shape: calmModel, run: (*world).closeWithoutReports, failure: "a server's shutdown"},
 	{name: "transfer-to-slow-disk", shape: calmTrio, run: (*world).transferToSlowDisk, needs: voteOutlastsTransfer},
 	{name: "transfer-over-slow-link", shape: calmTrio, run: (*world).transferOverSlowLink, failure: "an election has no cause: group 1: term 1, then 3,"},
-	{name: "pod-crashes-early", shape: onePod, run: (*world).crashPodsEarly, needs: bootstrapIsCut},
-	{name: "pod-crashes-late", shape: onePod, run: (*world).crashUnfinalizedPodLate, failure: "the service cannot write"},
+	{name: "pod-crashes-early", shape: onePod, run: (*world).crashPodsEarly},
+	{name: "held-at-level-0", shape: oldTrio, run: (*world).holdLevelZero},
 	{name: "voters-lose-state", shape: diskTrio, run: (*world).unmountVotersStates, needs: onlyLearnerHasState},
 	{name: "writer-fails-beside-learner", shape: diskTrio, run: (*world).closeWriterBesideLearner, failure: "the status succeeds"},
 	{name: "placed-file-stays", shape: oneListed, run: (*world).placeUnusableFile, failure: "a placed backup is not restored"},
@@ -148,7 +149,7 @@ func (w *world) transferInVain(delay func(successor *server, by time.Duration)) 
 }
 
 // crashPodsEarly begins one cluster after another. It crashes the pod of the first during its first sync, that of the second
-// during its second, and so on, until a pod has finalized before its crash. Each cluster must then serve the clients.
+// during its second, and so on, until a pod has finalized before its crash. Each cluster must then reach the highest level, and serve the clients.
 func (w *world) crashPodsEarly() {
 	for count, hasFinalized := 1, false; !hasFinalized; count++ {
 		w.beginWithOnePod(func(s *server) {
@@ -156,22 +157,26 @@ func (w *world) crashPodsEarly() {
 			hasFinalized = slices.ContainsFunc(s.cluster.events, func(e event) bool { return e.kind == finalized })
 			w.start(s)
 		})
+		w.requireHighestLevel()
 		w.requireServed(w.service.writer, "the service")
 	}
 }
 
-// crashUnfinalizedPodLate crashes a pod that has had the time to finalize. A setting that the operator does not know of
-// stands for a bug which kept it from that.
-func (w *world) crashUnfinalizedPodLate() {
-	w.beginWithOnePod(func(s *server) {
-		w.startsAtLevel1 = true
-		w.start(s)
-		time.Sleep(time.Minute)
-		w.kill(s)
-		w.crashAtSync(s, 1)
-		w.start(s)
-		w.startsAtLevel1 = false
-	})
+// holdLevelZero holds a cluster that has never had an upgrade entry. The hold must outlast restarts and the loss of a disk.
+func (w *world) holdLevelZero() {
+	w.abandonCluster()
+	w.keepsLevel = true
+	w.beginCluster(3)
+	w.takeOver()
+	w.requireServed(w.service.writer, "the service")
+	w.hold()
+	w.endKeptLevel()
+	w.loseDisk()
+	w.allow(time.Minute)
+	if level := w.levels()[1]; level != 0 {
+		w.fail(rulePolicy, "a group has left the hold", fmt.Sprint("group 1 has level ", level))
+	}
+	w.must("upgrade", "release", w.cluster.file)
 }
 
 // beginWithOnePod replaces the cluster. In place of random faults, script gets the pod before its first start.

@@ -44,7 +44,7 @@ func TestSearchContinuesAfterFailuresAndGroupsThemByRule(t *testing.T) {
 	special := map[uint64]result{
 		100: failing(ruleTruth, "first"), 103: failing(ruleLedger, "second"), 109: failing(ruleTruth, "third"),
 		104: {Late: []string{"oarlock member add", "oarlock member wait"}}, 107: {Late: []string{"oarlock member add"}},
-		105: {Exceptions: []exception{bootstrapIsCut, bootstrapIsCut}}, 108: {Exceptions: []exception{bootstrapIsCut}},
+		105: {Exceptions: []exception{onlyLearnerHasState, onlyLearnerHasState}}, 108: {Exceptions: []exception{onlyLearnerHasState}},
 	}
 	passed, output := searchFor(t, search{count: 10, only: "fast"}, time.Hour, special, nil)
 	require.False(t, passed)
@@ -54,7 +54,7 @@ func TestSearchContinuesAfterFailuresAndGroupsThemByRule(t *testing.T) {
 late: 3 of the 100 commands with a longer --timeout (3.0%)
   oarlock member add: 2, first in seed 104
   oarlock member wait: 1, first in seed 104
-exception: a pod crashes before it finalizes: 2 seeds, first 105
+exception: only a learner has the state: 2 seeds, first 105
 rule ledger: 1 failed
   make long SEED=103 ONLY=fast  # grow: second
 rule truth: 2 failed

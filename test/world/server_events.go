@@ -12,13 +12,12 @@ import (
 	"github.com/oarlock/oarlock/test/world/internal/virtual"
 )
 
-// This file collects the few lines of the servers' logs that exceptions.go needs as evidence.
+// This file collects the few lines of the servers' logs that exceptions and scenes need as evidence.
 
 type eventKind int
 
 const (
-	beganBootstrap eventKind = iota + 1
-	finalized
+	finalized eventKind = iota + 1
 	becameCandidate
 	becameLeader
 	failedTransfer
@@ -36,7 +35,7 @@ type event struct {
 	process *virtual.Process
 }
 
-var eventLine = regexp.MustCompile(` msg=(membership|role|"active version"|"leadership transfer ended") .*?group=(\d+) term=(\d+)(?: peer=(\d+))?(.*)`)
+var eventLine = regexp.MustCompile(` msg=(role|"active version"|"leadership transfer ended") .*?group=(\d+) term=(\d+)(?: peer=(\d+))?(.*)`)
 
 // parseEvent returns the part of an event that its line contains. The result is false for any other line.
 func parseEvent(line string) (e event, ok bool) {
@@ -50,8 +49,6 @@ func parseEvent(line string) (e event, ok bool) {
 	}
 	e = event{group: raft.GroupID(number(m[2])), term: raft.Term(number(m[3]))}
 	switch message, rest := m[1], m[5]; {
-	case message == "membership" && e.term == 0:
-		e.kind = beganBootstrap
 	case message == `"active version"`:
 		e.kind = finalized
 	case message == "role" && strings.Contains(rest, " role=candidate"):

@@ -60,6 +60,8 @@ type world struct {
 	behind           []period // the times that clocks have shown while they were behind
 	crossed          []period // the times that clocks have jumped across
 	upgrade          upgradeStage
+	keepsLevel       bool   // servers start with testing.keep_level, and so stand for a release whose levels do not rise by themselves
+	heldLevel        uint64 // the level of group 1 when the latest hold began, or the one that the operator has asked for since
 
 	slowCalls  callKind        // the calls that take callTime in this step
 	slowHashes map[uint64]bool // whether the state with this hash is slow to hash
