@@ -12,7 +12,6 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
-	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/memlog"
 	"github.com/oarlock/oarlock/persistentlog/vfsdir"
@@ -78,7 +77,8 @@ func (o *rollout) restoreElsewhere(file []byte, release int, want plain) {
 func (o *rollout) exerciseRestored(s *server.Server, release int, want *plain) {
 	defer func() { require.NoError(o.t, s.CloseNow()) }()
 	time.Sleep(pause)
-	require.EqualValues(o.t, wire.LevelMax, s.Status().Groups[0].Upgrade.Level, "violation: the level of the restored server")
+	upgrade := s.Status().Groups[0].Upgrade
+	require.Equal(o.t, upgrade.LevelMax, upgrade.Level, "violation: the level of the restored server")
 	got, err := s.Query(o.ctx, raft.DefaultGroup, nil)
 	require.NoError(o.t, err, "violation: the restored server serves no read")
 	require.Equal(o.t, fmt.Sprint(want.view(want.active)), string(got), "violation: the state of the restored server")

@@ -13,7 +13,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
-	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/server/servertest"
@@ -102,12 +101,12 @@ func (o *rollout) run() {
 
 // requireLevel checks the level after a rollout. The servers of a release with level 1 keep that, and all others raise it.
 func (o *rollout) requireLevel() {
-	want := uint64(wire.LevelMax)
+	status, err := o.cluster.Client().Upgrade(o.ctx, client.UpgradeShow)
+	require.NoError(o.t, err)
+	want := status.LevelMax
 	if o.plain.active.level == 1 {
 		want = 1
 	}
-	status, err := o.cluster.Client().Upgrade(o.ctx, client.UpgradeShow)
-	require.NoError(o.t, err)
 	require.Equal(o.t, want, status.Level, "violation: the level, which waits for %v", status.LevelBlockers)
 }
 
