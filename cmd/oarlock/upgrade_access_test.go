@@ -61,10 +61,7 @@ func TestUpgradeAndStateCommandsCoverAllGroupsUnlessOneIsChosen(t *testing.T) {
 	oarlock(t, "upgrade", "finalize", c.path, confirm, "--group", "2").succeeds(t)
 	awaitUpgrades(t, status, "due", "finalized", "due")
 
-	// A command that fails in some groups names them, and does not report success.
-	partial := oarlock(t, "upgrade", "hold", c.path)
-	partial.fails(t, exitFailed, "group 1: ", "group 3: ")
-	require.Contains(t, partial.stdout, "group 2: version 1 is active; held")
+	oarlock(t, "upgrade", "hold", c.path, "--group", "2").succeeds(t)
 	oarlock(t, "upgrade", "finalize", c.path, confirm).succeeds(t)
 	awaitUpgrades(t, status, "finalized", "held", "finalized")
 	oarlock(t, "upgrade", "hold", c.path).succeeds(t)
@@ -97,6 +94,13 @@ func TestUpgradeAndStateCommandsCoverAllGroupsUnlessOneIsChosen(t *testing.T) {
 	c.close(1)
 	oarlock(t, "verify", c.path).fails(t, exitNoResult, "group 1: not every member", "group 2: not every member")
 	oarlock(t, "verify", c.path, "--group", "3").succeeds(t)
+
+	// A command that fails in some groups names them, and does not report success.
+	c.open(1)
+	oarlock(t, "member", "wait", c.path, "--group", "1").succeeds(t)
+	partial := c.raiseLevel()
+	partial.fails(t, exitFailed, "group 2: ")
+	require.Contains(t, partial.stdout, "group 3: version 1 is active")
 }
 
 func TestReadersSeeTheUpgradeStatusAndOnlyAdminsChangeOrCheckAGroup(t *testing.T) {
