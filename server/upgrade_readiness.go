@@ -55,7 +55,7 @@ type readinessReport struct {
 // readiness is what a replica has learned in this process run.
 type readiness struct {
 	hasReplayed bool // it stays true while the group has no leader
-	isChecked   bool // since the state was last restored, a check has covered all full members
+	isChecked   bool // since the state was last restored, a check has covered all full members, or found a difference
 	hasAgreed   bool // all hashes of the latest such check were equal
 	published   obstacle
 }
@@ -64,7 +64,7 @@ func (s *readiness) noteRestore() { s.isChecked, s.hasAgreed = false, false }
 
 // noteCheck takes the verdict from a check in which this replica has reported its current state.
 func (s *readiness) noteCheck(check *wire.CheckRequest, members raft.Membership) {
-	if isComplete, agree := compare.AllAgree(check, members); isComplete {
+	if agree, isDecided := compare.AllAgree(check, members); isDecided {
 		s.isChecked, s.hasAgreed = true, agree
 	}
 }
@@ -94,7 +94,9 @@ func (u *upgrades) needsCheck() bool {
 // ownObstacle returns the most serious reason why this replica may still need the previous program.
 func (u *upgrades) ownObstacle() obstacle {
 	r, s := u.r, &u.readiness
-	s.hasReplayed = s.hasReplayed || r.replay.early.hasCaughtUp() && r.applied >= u.storedCommit
+	if !s.hasReplayed {
+		s.hasReplayed = r.replay.early.hasCaughtUp() && r.applied >= u.storedCommit
+	}
 	switch {
 	case r.witness.on, errors.Is(r.stopErr, ErrClosed):
 		return obstacleNone

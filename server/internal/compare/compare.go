@@ -112,22 +112,20 @@ func WithBuild(build uint64, own *wire.CheckReport, reports []wire.CheckReport) 
 	return false, len(others) == 1 && !own.Quarantined
 }
 
-// AllAgree reports whether a check covers all members, and if so, whether all their hashes are equal. A member that cannot hash
-// its state need not agree. Only a requested check shows that, because a member may skip an automatic one.
-func AllAgree(check *wire.CheckRequest, m raft.Membership) (isComplete, agree bool) {
-	if len(Unchecked(check, m)) > 0 {
-		return false, false
-	}
-	hashes := make(map[uint64]bool)
+// AllAgree reports whether all members have equal hashes, and whether the check decides that. Two hashes that differ do, but
+// an agreement needs all members. One that cannot hash its state need not agree. Only a requested check shows that, because a
+// member may skip an automatic one.
+func AllAgree(check *wire.CheckRequest, m raft.Membership) (agree, isDecided bool) {
+	hashes, isComplete := make(map[uint64]bool), len(Unchecked(check, m)) == 0
 	for _, member := range m.Members() {
-		switch report := ReportOf(check.Reports, ReplicaOf(member)); {
-		case report.Hashed:
+		if report := ReportOf(check.Reports, ReplicaOf(member)); report != nil && report.Hashed {
 			hashes[report.StateHash] = true
-		case check.Action == "":
-			return false, false
+		} else if check.Action == "" {
+			isComplete = false
 		}
 	}
-	return true, len(hashes) <= 1
+	differ := len(hashes) > 1
+	return isComplete && !differ, isComplete || differ
 }
 
 // AttributesDiffer compares two values of statemachine.Inspection.AttributeHash.
