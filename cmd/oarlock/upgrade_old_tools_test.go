@@ -12,6 +12,7 @@ import (
 
 	"github.com/oarlock/oarlock/archive"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/compat"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/wire"
@@ -99,7 +100,7 @@ func (o oldTools) awaitArchive(path string, fulls int) {
 		info, err := archive.Describe(o.t.Context(), archive.Directory(path))
 		for _, group := range append(info.Others, info) {
 			isCurrent := len(group.Ranges) > 0 && group.Ranges[len(group.Ranges)-1].To.After(now)
-			if err == nil && (!isCurrent || len(group.Fulls) < fulls) {
+			if err == nil && (!isCurrent || len(group.Fulls) < fulls && group.Group != catalog.Group) {
 				return fmt.Errorf("%+v", group)
 			}
 		}
@@ -154,17 +155,20 @@ func (o oldTools) workAcrossTheRise() {
 		o.run(command...).succeeds(t)
 	}
 
-	// The command cannot run a state machine at the new level. It runs the key-value store for a rollback to a state after a
-	// snapshot, and the catalog to find the shards of an archive or of a new cluster.
-	hasCatalog := o.shards != ""
 	for _, source := range []string{plain, history, archived} {
-		for _, flag := range []string{"--info", "--check"} {
-			o.runUnless(hasCatalog && source == archived, func() {}, "backup", flag, source)
-		}
+		o.run("backup", "--info", source).succeeds(t)
+		o.run("backup", "--check", source).succeeds(t)
 		o.put("lost")
-		o.runUnless(source != plain, func() { o.requireValue("lost") }, "rollback", o.path, source, "--confirm", o.conf.Cluster.String())
+		rollback := []string{"rollback", o.path, source, "--confirm", o.conf.Cluster.String()}
+		if source == plain {
+			o.run(rollback...).succeeds(t)
+		} else { // The command executes the entries of the key-value store itself, so it needs their level.
+			o.run(rollback...).fails(t, exitFailed, stoppedByLevel)
+			o.requireValue("lost")
+			oarlock(t, rollback...).succeeds(t)
+		}
 		restored := oldTools{newTestCluster(t, 1), o.command, o.shards}
-		o.runUnless(hasCatalog, func() { require.NoDirExists(t, restored.dataDir(1)) }, "init", restored.path, "--from-backup", source)
+		restored.run("init", restored.path, "--from-backup", source).succeeds(t)
 		restored.start(1).awaitLog("data in")
 		for _, each := range []oldTools{o, restored} {
 			oarlock(t, "member", "wait", each.path).succeeds(t)
@@ -173,19 +177,6 @@ func (o oldTools) workAcrossTheRise() {
 		}
 		restored.nodes[1].kill()
 	}
-}
-
-// runUnless runs the release's command. If that needs the new level, it must fail and change nothing, and the current
-// command must succeed.
-func (o oldTools) runUnless(needsLevel bool, requireUnchanged func(), args ...string) {
-	o.t.Helper()
-	if !needsLevel {
-		o.run(args...).succeeds(o.t)
-		return
-	}
-	o.run(args...).fails(o.t, exitFailed, stoppedByLevel)
-	requireUnchanged()
-	oarlock(o.t, args...).succeeds(o.t)
 }
 
 func TestRollbackOfAHeldGroupToAHigherLevelNamesTheRelease(t *testing.T) {

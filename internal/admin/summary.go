@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -34,8 +35,10 @@ func SummarizeUpgrades(action wire.UpgradeAction, results []Result[wire.UpgradeS
 	ready := true
 	for _, r := range results {
 		sum.Finalized, sum.Held = sum.Finalized && r.Value.Finalized, sum.Held && r.Value.Held
-		sum.Level, sum.LevelMax = min(sum.Level, r.Value.Level), min(sum.LevelMax, r.Value.LevelMax)
-		reachable = min(reachable, max(r.Value.Level, r.Value.LevelDue))
+		if !catalog.HasLastLevel(r.Group, r.Value.Level) {
+			sum.Level, sum.LevelMax = min(sum.Level, r.Value.Level), min(sum.LevelMax, r.Value.LevelMax)
+			reachable = min(reachable, max(r.Value.Level, r.Value.LevelDue))
+		}
 		ready = ready && (r.Value.Finalized || r.Value.CanFinalize)
 		if sum.Atomic != wire.AtomicOff {
 			sum.Atomic = cmp.Or(r.Value.Atomic, sum.Atomic)

@@ -9,6 +9,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 
 	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
@@ -39,6 +40,19 @@ func (m *Machine) Application() (name, version string) { return Application, "1"
 
 // ConcurrentQuery implements statemachine.ConcurrentQuerier.
 func (m *Machine) ConcurrentQuery() {}
+
+// LevelMax is the last level that has changed the catalog's rules. Commands execute the catalog to find the shards of a backup,
+// so a higher level would needlessly stop those of the previous release.
+const LevelMax = 2
+
+// LevelMax implements apply.Binding.
+func (m *Machine) LevelMax() uint64 { return LevelMax }
+
+// Inspects implements apply.Binding.
+func (m *Machine) Inspects() bool { return false }
+
+// HasLastLevel reports whether a group is the catalog, and cannot rise further. It then does not count for the cluster's level.
+func HasLastLevel(group raft.GroupID, level uint64) bool { return group == Group && level == LevelMax }
 
 // Apply implements statemachine.StateMachine. The command is a Command, and the result is a Result.
 func (m *Machine) Apply(entry statemachine.Entry) []byte {

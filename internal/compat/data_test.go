@@ -15,6 +15,7 @@ import (
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/archive"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
@@ -69,7 +70,7 @@ func awaitHighestLevel(t *testing.T, n *oarlock.Node) {
 		groups := n.Server().Status().Groups
 		require.NotEmpty(t, groups)
 		for _, g := range groups {
-			if g.Upgrade.Level != wire.LevelMax {
+			if g.Upgrade.Level != wire.LevelMax && !catalog.HasLastLevel(g.Group, g.Upgrade.Level) {
 				return fmt.Errorf("group %d: %+v", g.Group, g.Upgrade)
 			}
 		}

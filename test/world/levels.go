@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
 )
 
 // advanceLevel takes a cluster of an old release to one whose levels rise by themselves. The check after each step then
@@ -99,8 +101,8 @@ func (w *world) checkHeldLevel() {
 func (w *world) requireHighestLevel() {
 	w.require(w.eventually(func() error {
 		levels := w.levels()
-		for _, level := range levels {
-			if level != wire.LevelMax {
+		for group, level := range levels {
+			if level != wire.LevelMax && !catalog.HasLastLevel(raft.GroupID(group), level) {
 				return fmt.Errorf("the levels are %v:\n%s", levels, w.must("upgrade", "status", w.cluster.file))
 			}
 		}

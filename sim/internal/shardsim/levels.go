@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -72,7 +73,8 @@ func (w *world) unrisen() (problem string) {
 				w.release(id)
 			}
 			isFirst := problem == "" || len(status.LevelBlockers) > 0
-			if w.oracle.state.Knows(h.self) && status.Level < wire.LevelMax && isFirst {
+			canRise := status.Level < wire.LevelMax && !catalog.HasLastLevel(id, status.Level)
+			if w.oracle.state.Knows(h.self) && canRise && isFirst {
 				problem = fmt.Sprintf("%v has level %d, and waits for %v", r, status.Level, status.LevelBlockers)
 			}
 		}
