@@ -21,10 +21,8 @@ func (m *modelMachine[S, C, R]) followLevel(entry Entry) {
 		}
 	}
 	m.meetServer()
-	if entry.Level == 0 { // The call stack gives only a lower bound.
-		level = max(level, m.state.Level())
-	}
-	m.state.FollowLevel(level)
+	// Only a restore lowers the level. The call stack gives just a lower bound, and a wrapper may have kept an older entry.
+	m.state.FollowLevel(max(level, m.state.Level()))
 }
 
 func (m *modelMachine[S, C, R]) assumeNoServer() {
