@@ -114,8 +114,8 @@ var (
 	checkLogBudget   = &check{120, "when nothing fails, the logs of a server with several groups fit one budget", nil}
 	checkSnapshotDue = &check{121, "when nothing fails, the entries after a snapshot stay within their limit, also across restarts", nil}
 
-	checkRise  = &check{160, "a level rises by itself only by one, in an entry of its own, and when all members are ready and agree", nil}
-	checkRises = &check{161, "when nothing fails, a group that is not held reaches the highest level that all its members have", nil}
+	checkRise  = &check{163, "a level rises by itself only by one, in an entry of its own, and when all members are ready and agree", nil}
+	checkRises = &check{164, "when nothing fails, a group that is not held reaches the highest level that all its members have", nil}
 
 	checkWitnessIdle     = &check{140, "a witness executes nothing, appends no request, and takes no transfer", witnessExecutesNothing}
 	checkWitnessPassesOn = &check{141, "writes that only witnesses still have reach the remaining server", nil}
