@@ -196,6 +196,7 @@ func (c *stateChecks) join(now time.Duration, request *wire.CheckRequest) {
 	if request.Action == CheckDismiss {
 		c.r.quarantine.changeFindings(func(f *compare.Findings) { f.Dismissed, f.Restore = max(f.Dismissed, request.Index), 0 })
 		c.r.replay.dismiss(request.Index)
+		c.r.upgrades.readiness.dismiss()
 	}
 	c.dispatch(now)
 }
@@ -370,6 +371,9 @@ func (c *stateChecks) conclude(check *wire.CheckRequest) {
 	if check.ID.Compare(c.decided) >= 0 {
 		c.r.replay.early.conclude(check, own)
 		c.r.upgrades.readiness.noteCheck(check, own.membership)
+		if !c.r.applier.Program().Declared() {
+			c.r.upgrades.readiness.compareBuilds(report, check.Reports)
+		}
 	}
 	if !report.Hashed || check.ID.Compare(c.decided) < 0 {
 		return

@@ -24,6 +24,7 @@ const (
 	obstacleStopped
 	obstacleHeld
 	obstacleReplayDiffers
+	obstacleBuildDiffers
 	obstacleEarlyWrites
 	obstacleStateDiffers
 	// The remaining obstacles need only time.
@@ -35,8 +36,10 @@ const (
 var obstacleTexts = [...]string{
 	obstacleStopped: "its replica has stopped after a failure: see `oarlock status`",
 	obstacleHeld:    "it is held: run `oarlock upgrade release`",
-	obstacleReplayDiffers: "its replay differs from the previous program's, or is not confirmed: start the previous program, " +
+	obstacleReplayDiffers: "its replay differs from the previous program's, or may lack rows: start the previous program, " +
 		"or accept the state with `oarlock verify --dismiss`",
+	obstacleBuildDiffers: "its state hash has differed from that of the previous program: start that program, or, if only " +
+		"the hash function has changed, run `oarlock verify --dismiss`",
 	obstacleEarlyWrites:  "its program has refused writes to a table that is not active yet: see `oarlock status`",
 	obstacleStateDiffers: "the replicas have not agreed in the latest state check: run `oarlock verify`",
 	obstacleReplaying:    "it has not executed its log yet",
@@ -58,7 +61,33 @@ type readiness struct {
 	isChecked   bool // since the state was last restored, a check has covered all full members, or found a difference
 	hasAgreed   bool // all hashes of the latest such check were equal
 	published   obstacle
+
+	// previous is the build of a peer in the first check with this replica's hash, or this replica's own if there was no other.
+	previous            uint64
+	differsFromPrevious bool
 }
+
+// compareBuilds remembers a difference from the previous program, for a machine that has no replay checks. At the end of a
+// faulty rollout, all its replicas may agree again, on the wrong state.
+func (s *readiness) compareBuilds(own *wire.CheckReport, reports []wire.CheckReport) {
+	if !own.Hashed || len(reports) < 2 {
+		return
+	}
+	if s.previous == 0 {
+		s.previous = own.Build
+		if k := slices.IndexFunc(reports, func(peer wire.CheckReport) bool { return peer.Build != own.Build }); k >= 0 {
+			s.previous = reports[k].Build
+		}
+	}
+	isPrevious := func(peer wire.CheckReport) bool { return peer.Hashed && peer.Build == s.previous }
+	agrees := func(peer wire.CheckReport) bool { return isPrevious(peer) && compare.SameState(own, &peer) }
+	if s.previous != own.Build && slices.ContainsFunc(reports, isPrevious) {
+		s.differsFromPrevious = !slices.ContainsFunc(reports, agrees)
+	}
+}
+
+// dismiss accepts a difference from the previous program.
+func (s *readiness) dismiss() { s.differsFromPrevious = false }
 
 func (s *readiness) noteRestore() { s.isChecked, s.hasAgreed = false, false }
 
@@ -104,6 +133,8 @@ func (u *upgrades) ownObstacle() obstacle {
 		return obstacleStopped
 	case r.replay.rejectsProgram() || r.replay.rows.isMissing():
 		return obstacleReplayDiffers
+	case s.differsFromPrevious:
+		return obstacleBuildDiffers
 	case r.replay.early.problem() != nil:
 		return obstacleEarlyWrites
 	case s.isChecked && !s.hasAgreed && !r.checkLeader.isAlone():
@@ -149,6 +180,9 @@ type groupObstacles struct {
 // publishObstacle updates this group's element of the server's groupObstacles.
 func (u *upgrades) publishObstacle() {
 	r, own := u.r, obstacleNone
+	if errors.Is(r.stopErr, ErrClosed) && r.shared.obstacles.unopened != nil {
+		return // The Server withdraws the obstacle once it lists the group as unopened.
+	}
 	defaultMayRise := r.shared.levelLimit.level.Load() < wire.LevelMax
 	// A replica that started without entries has no state from the previous program.
 	if defaultMayRise && r.group.ID != raft.DefaultGroup && !u.startedEmpty {

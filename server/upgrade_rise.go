@@ -21,18 +21,20 @@ type levelRise struct {
 	checked time.Duration // when the latest state check has ended
 	tables  []UpgradeBlocker
 	trial   trialFailure
+
+	isTrying, hasPassedTrial bool
 }
 
 // riseAskPauseMax limits the time between two rounds of requests, in a server with few groups.
 const riseAskPauseMax = 5 * time.Second
 
-// planRise schedules the entry that raises the level, if the group is ready for it. While the rise needs only time, the leader
-// polls, and so plans no activation.
-func (u *upgrades) planRise(now time.Duration, active wire.Rules, programs []memberProgram) {
+// planRise schedules the entry that raises the level, if the group is ready for it. It reports whether an activation must wait,
+// because the rise needs only time.
+func (u *upgrades) planRise(now time.Duration, active wire.Rules, programs []memberProgram) (goesFirst bool) {
 	r, l := u.r, &u.leader
 	if u.keepsLevel() || !u.hasHigherLevel() || len(u.supportBlockers()) > 0 {
 		l.rise = nil
-		return
+		return false
 	}
 	next := active
 	if !active.Finalized() {
@@ -46,19 +48,20 @@ func (u *upgrades) planRise(now time.Duration, active wire.Rules, programs []mem
 	}
 	isReady := allowed && len(rise.tables) == 0 && len(u.readinessBlockers(programs)) == 0
 	u.pursueRise(now, programs, isReady)
-	switch {
-	case !allowed:
-	case !isReady || !u.hasFreshReports(now):
-		if u.isRiseNear(now, programs) {
-			// After a start of all servers, the first commands get the new rules. During a rollout, commands continue,
-			// also after a change of leader.
-			l.polling, l.pausing = true, !u.hasServed() && !u.hasFollowed
-		}
-	case !u.reloadsAtRise() || u.acceptTrial(now, true, true):
-		l.due = &next
-	case u.prepareTrial(now, rise.trial):
+	needsTrial := u.reloadsAtRise() && !rise.hasPassedTrial
+	if isReady && needsTrial && now >= rise.trial.retryAt && r.snapshots.isIdle() {
 		u.startRiseTrial(now)
 	}
+	switch {
+	case !allowed:
+	case isReady && !needsTrial && u.hasFreshReports(now):
+		l.due = &next
+	case u.isRiseNear(now, programs):
+		// After a start of all servers, the first commands get the new rules. During a rollout, commands continue,
+		// also after a change of leader.
+		l.polling, l.pausing = true, !u.hasServed() && !u.hasFollowed
+	}
+	return l.isBusy() || rise.isTrying
 }
 
 // continueRise returns the current attempt, or begins a new one.
@@ -130,16 +133,17 @@ func (u *upgrades) isRiseNear(now time.Duration, programs []memberProgram) bool 
 	return u.isCheckAboutToEnd(now, rise.began)
 }
 
-// startRiseTrial shows that the state survives the reload at the rise, which would otherwise stop every replica.
+// startRiseTrial looks for data that the reload at the rise would lose. No command waits for it, because writing a large state
+// takes minutes. A value that arrives later stops no replica: a layer keeps what it cannot reload.
 func (u *upgrades) startRiseTrial(began time.Duration) {
-	rise, s := u.leader.rise, u.beginSnapshot()
-	s.forRise = true
+	r, rise := u.r, u.leader.rise
+	rise.isTrying = true
+	r.snapshots.setBorrowed(true)
 	u.runTrial(func(_ time.Duration, _ statemachine.Inspection, err error) {
-		u.r.inspection.refresh(func() { // A layer can find a problem while it writes the snapshot.
-			u.endSnapshot(s, err)
-			if now := u.r.now; u.leader.rise == rise {
-				rise.trial, u.changed = u.finishTrial(now, now-began, rise.trial, err), true
-			}
+		r.inspection.refresh(func() { // A layer can find a problem while it writes the snapshot.
+			r.snapshots.setBorrowed(false)
+			rise.isTrying, rise.hasPassedTrial = false, err == nil
+			rise.trial, rise.askAt = rise.trial.after(r.now, r.now-began, err), r.now
 		})
 	})
 }
@@ -203,6 +207,8 @@ func (u *upgrades) riseBlockers() []UpgradeBlocker {
 		if rise.trial.err != nil {
 			reason := fmt.Sprintf("the rise reloads the state from a snapshot, but its state machine cannot take one: %v", rise.trial.err)
 			blockers = append(blockers, UpgradeBlocker{Server: self, Reason: reason})
+		} else if rise.isTrying {
+			blockers = append(blockers, UpgradeBlocker{Server: self, Reason: "it is taking a trial snapshot"})
 		}
 	}
 	if len(blockers) == 0 && !r.shared.levelLimit.allows(r.group.ID, r.applier.Rules().Level+1) {

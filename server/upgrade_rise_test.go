@@ -3,13 +3,16 @@ package server_test
 import (
 	"context"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -315,5 +318,111 @@ func TestDefaultGroupDoesNotWaitForAReplicaThatHasLeftItsGroup(t *testing.T) {
 		time.Sleep(20 * time.Second)
 		require.EqualValues(t, wire.LevelMax, c.members[0].statusOf(1).Upgrade.Level)
 		require.EqualValues(t, wire.LevelMax, c.members[0].statusOf(2).Upgrade.Level)
+	})
+}
+
+// slowTill writes its snapshots slowly, like a model with large tables.
+type slowTill struct{ *till }
+
+type slowTillImage struct{ statemachine.Snapshot }
+
+func (m slowTill) Snapshot() (statemachine.Snapshot, error) {
+	image, err := m.till.Snapshot()
+	return slowTillImage{image}, err
+}
+
+func (i slowTillImage) WriteTo(w io.Writer) (int64, error) {
+	time.Sleep(20 * time.Second)
+	return i.Snapshot.WriteTo(w)
+}
+
+// busyTill executes the command "slow" slowly.
+type busyTill struct{ *till }
+
+func (m busyTill) Apply(e statemachine.Entry) []byte {
+	if string(e.Command) == "slow" {
+		time.Sleep(6 * time.Second)
+	}
+	return m.till.Apply(e)
+}
+
+func TestCommandsContinueDuringTheTrialSnapshotOfARise(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := startPreviousTills(t, 3, defaultOptions)
+		c.mustUpgrade(server.UpgradeHold)
+		c.machine = func(m *member) statemachine.StateMachine { return slowTill{&till{tillProgram: c.programs[m.id]}} }
+		c.rollOut(byKill, tillProgram{extra: "discounts"})
+		time.Sleep(time.Minute)
+		requireWaits(t, c.mustUpgrade(server.UpgradeRelease), previousLevel, "trial snapshot")
+		c.sell(1)
+		status := c.leader().status().Upgrade
+		requireWaits(t, status, previousLevel, "trial snapshot")
+		require.Equal(t, 2, status.SchemaItems)
+		time.Sleep(2 * time.Minute)
+		require.EqualValues(t, wire.LevelMax, c.leader().machine.(slowTill).activatedAt.Load())
+	})
+}
+
+// bareTill has a hash, but neither versions nor a schema. So its replays are not compared.
+type bareTill struct {
+	statemachine.StateMachine
+	statemachine.Hasher
+	statemachine.Built
+	apply.Binding
+}
+
+func TestLevelWaitsAfterAMachineWithoutReplayChecksHasDifferedInTheRollout(t *testing.T) {
+	for _, surcharge := range []int{0, 1} {
+		inBubble(t, func(t *testing.T) {
+			c := &tills{cluster: newCluster(t, 2), programs: map[raft.ServerID]tillProgram{1: previousTill, 2: previousTill}}
+			c.machine = func(m *member) statemachine.StateMachine {
+				inner := &till{tillProgram: c.programs[m.id]}
+				return bareTill{inner, inner, inner, inner}
+			}
+			c.start()
+			c.sell(2)
+			for _, m := range c.members {
+				c.restart(m, byKill, tillProgram{surcharge: surcharge})
+				c.settled()
+			}
+			if surcharge != 0 {
+				requireWaits(t, c.settled(), previousLevel, "has differed from that of the previous program")
+				c.check(server.CheckDismiss)
+			}
+			require.EqualValues(t, wire.LevelMax, c.settled().Level)
+		})
+	}
+}
+
+func TestUnusedDefaultGroupWaitsForAGroupThatDiffersAlsoWhileThatCloses(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newGroupCluster(t, 1, 2, server.GroupOptions{InternalKeepsLevel: true})
+		programs := map[raft.GroupID]tillProgram{1: previousTill, 2: previousTill}
+		c.machineOf = func(_ *member, id raft.GroupID) statemachine.StateMachine {
+			return busyTill{&till{tillProgram: programs[id]}}
+		}
+		m := c.startAll().members[0]
+		c.atLeader(func(ctx context.Context, s *server.Server) error {
+			_, err := s.Upgrade(ctx, 2, server.UpgradeFinalize)
+			return err
+		})
+		c.write(2, 1, 4)
+		time.Sleep(time.Minute)
+		m.stopBy(byKill)
+		c.template.InternalKeepsLevel, programs[1], programs[2] = false, tillProgram{}, tillProgram{surcharge: 1}
+		c.startAll()
+		time.Sleep(2 * time.Minute)
+		requireWaits(t, m.statusOf(1).Upgrade, previousLevel, "in group 2, its replay differs")
+
+		proposed := make(chan error, 1)
+		go func() {
+			_, err := m.server.Propose(t.Context(), 2, []byte("slow"))
+			proposed <- err
+		}()
+		synctest.Wait()
+		require.NoError(t, m.server.CloseGroup(t.Context(), 2))
+		require.NoError(t, <-proposed)
+		time.Sleep(time.Minute)
+		requireWaits(t, m.statusOf(1).Upgrade, previousLevel, "in group 2, its replica is not open")
 	})
 }

@@ -5,6 +5,9 @@ import "strings"
 // LevelMax is the highest level of rules that this release implements (design/upgrades.md#levels).
 const LevelMax = 3
 
+// LevelOfPreviousRelease is the highest level of PeerReleaseMin.
+const LevelOfPreviousRelease = 2
+
 // LevelReload is the level at whose rise a layer reloads its fields (design/levels.md).
 const LevelReload = 3
 
