@@ -22,7 +22,6 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -65,8 +64,11 @@ var renamed = strings.NewReplacer(
 	"sim.OrderKind ", "sim.AdminKind ",
 )
 
-// removedField is an option that no longer exists. Decoders skip it. Only JSON could encode the types that had it.
-var removedField = regexp.MustCompile(`"Upgrade":\{"ManualFinalize":true\},|"ManualFinalize":true,`)
+// removedField is an option that no longer exists. Decoders skip it.
+const removedField = "ManualFinalize"
+
+// removedTypes were in no user page, and no application has stored them.
+var removedTypes = []string{"oarlock/config.Upgrade", "oarlock/client.Actions", "oarlock/client.Done", "oarlock/server.Bound"}
 
 // sample is a value whose exported fields are all set, at every depth. Each field's value depends only on the path to
 // the field, so all versions choose the same value for the fields that they share.
@@ -222,7 +224,8 @@ func checkForm(c codec, released, current []byte) error {
 	if err := c.decode(current, &now); err != nil {
 		return err
 	}
-	return checkSubset(flatten(reflect.ValueOf(before.value)), flatten(reflect.ValueOf(now.value)))
+	isRemoved := func(value string) bool { return strings.Contains(value, removedField) }
+	return checkSubset(slices.DeleteFunc(flatten(reflect.ValueOf(before.value)), isRemoved), flatten(reflect.ValueOf(now.value)))
 }
 
 // untyped decodes any value. Unlike a plain interface, it also accepts MessagePack maps whose keys are not strings.
@@ -270,13 +273,13 @@ func readRecordings(files []string) map[string][]recording {
 			if err != nil {
 				log.Fatalf("%s: %v", file, err)
 			}
-			if removedField.Match(r.data) {
-				r.data, r.count = removedField.ReplaceAll(r.data, nil), r.count-1
-			}
-			if fields[0] == "oarlock/config.Upgrade" { // It had only that field.
-				continue
+			if bytes.Contains(r.data, []byte(removedField)) {
+				r.count--
 			}
 			key := renamed.Replace(fields[0] + " " + fields[1])
+			if typeName, _, _ := strings.Cut(key, " "); slices.Contains(removedTypes, typeName) {
+				continue
+			}
 			recordings[key] = append(recordings[key], r)
 		}
 	}
