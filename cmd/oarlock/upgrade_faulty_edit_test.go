@@ -83,6 +83,8 @@ func TestFaultyEditKeepsTheLevelAndTheWayBackToTheLastRelease(t *testing.T) {
 		old, corrected := releasedModel(t, version, "counter", nil), buildModel(t, ".", "counter", "corrected", nil)
 		inGroup := buildModel(t, ".", "counter", "faulty-group", map[string]string{"groupStep = 1": "groupStep = 2"})
 		inShards := buildModel(t, ".", "counter", "faulty-shards", map[string]string{"shardStep = 1": "shardStep = 2"})
+		// A server that already knows of a difference takes no snapshot when it stops, so its replay can differ too.
+		const diverges = "(the replicas have not agreed|its replay differs)"
 		for _, s := range []struct {
 			name, faulty string
 			killed       bool
@@ -90,8 +92,8 @@ func TestFaultyEditKeepsTheLevelAndTheWayBackToTheLastRelease(t *testing.T) {
 		}{
 			{"group 1 replays differently", inGroup, true, "its replay differs"},
 			{"a shard replays differently", inShards, true, `in group \d+, its replay differs`},
-			{"group 1 diverges after clean stops", inGroup, false, "the replicas have not agreed"},
-			{"a shard diverges after clean stops", inShards, false, `in group \d+, the replicas have not agreed`},
+			{"group 1 diverges after clean stops", inGroup, false, diverges},
+			{"a shard diverges after clean stops", inShards, false, `in group \d+, ` + diverges},
 		} {
 			t.Run(s.name, func(t *testing.T) {
 				t.Parallel()
