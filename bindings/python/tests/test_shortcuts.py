@@ -259,6 +259,7 @@ def test_a_generated_argument_gets_a_warning_exactly_if_it_arrives_changed(seed)
 
 def test_a_batch_of_usual_calls_ends_at_its_limits():
     replica = oarlock.Replica(Recorder)
+    replica._set_level(3)  # Only a server passes batches.
     replica.change_schema(replica.schema())
     entries = [oarlock.Entry(1, 1, 1, pack({"Method": "anything", "Args": {"Key": b"", "Value": bytes(_abi.PARTIAL_RESULT_BYTES // 2)}}))] * 3
     replica.apply(entries[0])
