@@ -53,7 +53,8 @@ func (x *Index[I, K, V]) Of(table *Table[K, V]) Range[I, K] {
 	return Range[I, K](typed.IndexRange[I]((*typed.Table[K, V])(table), x.indexer))
 }
 
-// Find yields the keys of the rows that have the given key in the index, in the table's order, as they were when the loop began.
+// Find yields the keys of the rows that have the given key in the index, in the table's order. The loop may change the
+// table, and skips the rows that no longer have that key.
 func (x *Index[I, K, V]) Find(table *Table[K, V], key I) iter.Seq[K] {
 	return typed.Range[I, K](x.Of(table)).Find(key)
 }

@@ -40,7 +40,8 @@ func (t *Table[K, V]) Clear() { (*typed.Table[K, V])(t).Clear() }
 // Active reports whether the table can store rows. A new table becomes active at the same entry on all servers.
 func (t *Table[K, V]) Active() bool { return (*typed.Table[K, V])(t).Active() }
 
-// All yields the rows in key order, as they were when the loop began. The loop may change the table.
+// All yields the rows in key order. As with a map, the loop may change the table: it gets each row once, with its current
+// value, and skips the rows that it has deleted. It does not get new keys.
 func (t *Table[K, V]) All() iter.Seq2[K, V] { return (*typed.Table[K, V])(t).Scan(nil) }
 
 // From is like All, but skips the rows whose keys are less than first.
@@ -65,7 +66,7 @@ type Range[K comparable, V any] typed.Range[K, V]
 
 // Prefix selects the keys that equal key in the given number of leading fields, in place of an earlier prefix. It compares
 // whole fields; for the beginning of a string, use StartsWith. A key that is not a struct has one field. Prefix panics if the
-// key has fewer fields.
+// key has fewer fields. Over a table's whole string key it could select only one row, so it fails there, as Put does.
 func (r Range[K, V]) Prefix(key K, fields int) Range[K, V] {
 	return Range[K, V](typed.Range[K, V](r).Prefix(key, fields))
 }
@@ -81,7 +82,8 @@ func (r Range[K, V]) StartsWith(key K, fields int) Range[K, V] {
 // Backward selects the descending order.
 func (r Range[K, V]) Backward() Range[K, V] { return Range[K, V](typed.Range[K, V](r).Backward()) }
 
-// All yields the range as it was when the loop began. The loop may change the table.
+// All yields the range. The loop may change the table, as in Table.All. In an index it yields only current entries. A row
+// that moves within the range before its turn still comes: at its new place, or at its old one if that is later.
 func (r Range[K, V]) All() iter.Seq2[K, V] { return typed.Range[K, V](r).Scan(nil) }
 
 // From is like All, but skips the keys that come before first in the range's order.

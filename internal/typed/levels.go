@@ -36,6 +36,7 @@ func (s *State) FollowLevel(level uint64) {
 // setLevel follows every change of the level or the schema. It derives the rules that depend on them.
 func (s *State) setLevel(level uint64) {
 	s.level, s.view = level, nil
+	s.tables.level = level
 	s.fieldCopy = fieldCopyUnder(s.items, s.trees.state)
 }
 

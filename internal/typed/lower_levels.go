@@ -22,6 +22,12 @@ const unannouncedLevelMin = level2
 // omitsLevelMark reports whether a state that follows entries writes the snapshots that 0.10.0 reads.
 func (s *State) omitsLevelMark() bool { return s.level < level3 }
 
+// loopsYieldOldRows reports whether a loop yields rows and entries as they were at its start, even if it has deleted them.
+func (s *tableSet) loopsYieldOldRows() bool { return s.level < level3 }
+
+// allowsPrefixOfString reports whether Prefix over a table's whole string key selects that one key instead of failing.
+func (s *tableSet) allowsPrefixOfString() bool { return s.level < level3 }
+
 // Below level 1.
 
 // decodesAsTheLibrary reports whether commands and snapshots may have numbers out of range, unknown fields, trailing bytes

@@ -7,11 +7,12 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-func (s *tableSet) recordFailure(t *table, cause string) {
+// recordFailure records why an operation, such as "a write", has failed.
+func (s *tableSet) recordFailure(t *table, operation, cause string) {
 	err := errors.New("the table " + t.path + " " + cause)
 	s.failure = cmp.Or(s.failure, err)
 	if s.writable && t.failure == "" {
-		t.failure = "a write has failed: " + err.Error()
+		t.failure = operation + " has failed: " + err.Error()
 	}
 }
 
@@ -76,6 +77,6 @@ func (t *table) undoAssignment(field **table) {
 	}
 	*field = t
 	if t.count > 0 || other != nil && other.count > 0 {
-		t.set.recordFailure(t, "cannot be replaced by an assignment, and has kept its rows; use its methods, such as Clear")
+		t.set.recordFailure(t, "a write", "cannot be replaced by an assignment, and has kept its rows; use its methods, such as Clear")
 	}
 }

@@ -162,16 +162,22 @@ func (t *table) noteIndexFault(x *Indexer, fault string) {
 func (t *table) scanIndex(x *Indexer, span rows.Span) (entries [][]byte) {
 	d := t.newDeriver([]*Indexer{x})
 	for key, row := range t.tree.Range(rows.Span{}) {
-		d.reset()
-		t.mustRead(d.add(t.codec, key, row))
-		for entry := range d.lists[0].all {
-			if bytes.Compare(entry, span.From) >= 0 && isBefore(entry, span.To) {
-				entries = append(entries, bytes.Clone(entry))
-			}
-		}
+		entries = d.appendEntries(entries, key, row, span)
 	}
 	slices.SortFunc(entries, bytes.Compare)
 	return slices.CompactFunc(entries, bytes.Equal)
+}
+
+// appendEntries appends copies of the entries that a row has in a span of the deriver's only index.
+func (d *deriver) appendEntries(entries [][]byte, key, row []byte, span rows.Span) [][]byte {
+	d.reset()
+	d.table.mustRead(d.add(d.table.codec, key, row))
+	for entry := range d.lists[0].all {
+		if bytes.Compare(entry, span.From) >= 0 && isBefore(entry, span.To) {
+			entries = append(entries, bytes.Clone(entry))
+		}
+	}
+	return entries
 }
 
 // CheckIndexes derives all indexes again. It returns an error if one differs, or if a function has ever misbehaved.

@@ -36,7 +36,17 @@ func (r Range[K, V]) appendKey(out []byte, key reflect.Value) []byte {
 // Prefix implements oarlock.Range.Prefix.
 func (r Range[K, V]) Prefix(key K, fields int) Range[K, V] {
 	r.prefix, _ = r.encodeFields("Prefix", key, fields)
+	if r.indexer == nil && fields > 0 && reflect.TypeFor[K]().Kind() == reflect.String {
+		r.table.refusePrefixOfString()
+	}
 	return r
+}
+
+// refusePrefixOfString spares an inactive table, because the previous program completes the same command. t may be nil.
+func (t *table) refusePrefixOfString() {
+	if t != nil && t.codec != nil && !t.set.allowsPrefixOfString() {
+		t.failIn("Prefix", "has strings as keys, which Prefix compares only as a whole; use StartsWith, or Get for one row")
+	}
 }
 
 // StartsWith implements oarlock.Range.StartsWith.
@@ -117,15 +127,22 @@ func (r Range[K, V]) each(first *K, yield func(K, V) bool) {
 	case r.indexer == nil:
 		yieldRows(t, span, yield)
 	default:
-		yieldEntries(t, t.entriesOf(r.indexer, span), yield)
+		yieldEntries(t, r.indexer, span, yield)
 	}
 }
 
 func yieldRows[K comparable, V any](t *table, span rows.Span, yield func(K, V) bool) {
 	var key K
+	writesAtStart := t.writes
 	for encodedKey, data := range t.tree.Range(span) {
-		var row V // A new variable for each row, because a decoding method may keep a pointer to it.
 		t.mustRead(decodeKey(encodedKey, reflect.ValueOf(&key).Elem()))
+		if t.writes != writesAtStart && !t.set.loopsYieldOldRows() {
+			t.key = append(t.key[:0], encodedKey...)
+			if data = t.stored(); data == nil {
+				continue
+			}
+		}
+		var row V // A new variable for each row, because a decoding method may keep a pointer to it.
 		t.mustRead(t.codec.decode(data, reflect.ValueOf(&row).Elem()))
 		if !yield(key, row) {
 			return
@@ -133,17 +150,26 @@ func yieldRows[K comparable, V any](t *table, span rows.Span, yield func(K, V) b
 	}
 }
 
-func yieldEntries[I comparable, K any](t *table, entries iter.Seq2[[]byte, []byte], yield func(I, K) bool) {
+func yieldEntries[I comparable, K any](t *table, x *Indexer, span rows.Span, yield func(I, K) bool) {
 	var pair struct {
 		InIndex I
 		InTable K
 	}
-	for entry := range entries {
-		t.mustRead(decodeKey(entry, reflect.ValueOf(&pair).Elem()))
-		if !yield(pair.InIndex, pair.InTable) {
-			return
+	entries := t.entriesOf(x, span)
+	if !t.set.writable || t.set.loopsYieldOldRows() {
+		for entry := range entries {
+			t.mustRead(decodeKey(entry, reflect.ValueOf(&pair).Elem()))
+			if !yield(pair.InIndex, pair.InTable) {
+				return
+			}
 		}
+		return
 	}
+	loop := indexLoop{table: t, indexer: x, span: span, pair: reflect.ValueOf(&pair).Elem()}
+	loop.run(entries, func(entry []byte) bool {
+		t.mustRead(decodeKey(entry, loop.pair))
+		return yield(pair.InIndex, pair.InTable)
+	})
 }
 
 // entriesOf yields a span of an index, as its tree would. Without a tree it scans the rows: a refusal would fail a command

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/rows"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/statemachine"
 )
@@ -42,6 +43,8 @@ type overwriter struct {
 	r    *rand.Rand
 	want map[int]string
 	held map[*receipt]string // the rows that the application has got, with their texts
+
+	yieldsOldRows bool
 }
 
 func (o *overwriter) step(s *receipts, depth int) {
@@ -54,13 +57,23 @@ func (o *overwriter) step(s *receipts, depth int) {
 		s.Rows.Delete(k)
 		delete(o.want, k)
 	case n < 5 && depth < 2:
-		unread := maps.Clone(o.want)
+		unread, mayBeSkipped := maps.Clone(o.want), map[int]bool{}
 		for k, row := range s.Rows.All() {
+			require.Contains(o.t, unread, k)
+			if !o.yieldsOldRows {
+				unread[k] = o.want[k]
+			}
 			require.True(o.t, row.has(unread[k]), "a loop sees an overwritten row")
 			o.held[&row] = unread[k]
 			delete(unread, k)
 			o.step(s, depth+1)
+			for other := range unread {
+				if _, exists := o.want[other]; !exists && !o.yieldsOldRows {
+					mayBeSkipped[other] = true
+				}
+			}
 		}
+		maps.DeleteFunc(unread, func(k int, _ string) bool { return mayBeSkipped[k] })
 		require.Empty(o.t, unread)
 	default:
 		o.want[k] = fmt.Sprint(1000 + o.r.IntN(9000))
@@ -75,8 +88,16 @@ func requireReceipts(t *testing.T, m *machine[*receipts], want map[int]string, h
 }
 
 func TestNoSnapshotLoopUndoOrCallerSeesAnOverwrittenRow(t *testing.T) {
-	o := overwriter{t, rand.New(rand.NewPCG(testcluster.Seed(t), 0)), map[int]string{}, map[*receipt]string{}}
+	for _, level := range []uint64{2, 3} {
+		t.Run(fmt.Sprint("level ", level), func(t *testing.T) { overwriteRows(t, level) })
+	}
+}
+
+func overwriteRows(t *testing.T, level uint64) {
+	o := overwriter{t, rand.New(rand.NewPCG(testcluster.Seed(t), 0)), map[int]string{}, map[*receipt]string{}, level < 3}
 	m, restored := newMachine[receipts](atomicProgram), newMachine[receipts](atomicProgram)
+	m.level = level
+	m.start(t, rows.Memory{}, m.Schema())
 	var snapshots [2]struct {
 		statemachine.Snapshot
 		want map[int]string

@@ -60,6 +60,21 @@ func (p plainTable) From(first key) iter.Seq2[key, row] {
 	}
 }
 
+// currentTable is the oracle from level 3 on.
+type currentTable struct{ plainTable }
+
+func (c currentTable) All() iter.Seq2[key, row] { return c.From(key{Count: math.MinInt16}) }
+
+func (c currentTable) From(first key) iter.Seq2[key, row] {
+	return func(yield func(key, row) bool) {
+		for k := range c.plainTable.From(first) {
+			if r, exists := c.Get(k); exists && !yield(k, r) {
+				return
+			}
+		}
+	}
+}
+
 // plainCopy returns the given tables and fields.
 func plainCopy(of tables, kept paths) tables {
 	all := tables{"Main": plainTable{}, "Side": plainTable{}}
@@ -164,6 +179,7 @@ type history struct {
 	environment
 	replicas [3]*machine[tables]
 	oracle   tables
+	level    uint64
 
 	current, next program
 	schema        []string
@@ -191,6 +207,7 @@ func pathsOf(schema, other []string) paths {
 
 func (h *history) newReplica(p program) *machine[tables] {
 	m := releases[p.release](p.trait, pick(h.r, plainProgram, indexedProgram, indexedProgram))
+	m.level = h.level
 	m.start(h.t, h.randomStore(), h.schema)
 	return m
 }
@@ -210,7 +227,11 @@ func (h *history) command() {
 	}
 	var want string
 	before := tables{"Main": maps.Clone(h.oracle["Main"].(plainTable)), "Side": maps.Clone(h.oracle["Side"].(plainTable))}
-	fails := endsAtFailedPut(func() { run(h.oracle, &want) }) || refusal != nil
+	oracle := h.oracle
+	if h.level > 2 {
+		oracle = tables{"Main": currentTable{oracle["Main"].(plainTable)}, "Side": currentTable{oracle["Side"].(plainTable)}}
+	}
+	fails := endsAtFailedPut(func() { run(oracle, &want) }) || refusal != nil
 	if fails && isAtomic(h.schema) {
 		h.oracle = before
 	}
@@ -357,7 +378,7 @@ func TestTablesEqualPlainMapsThroughReleasesRestartsAndRollbacks(t *testing.T) {
 	}
 	for i := range uint64(count) {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
-			h := history{environment: newEnvironment(t, rand.New(rand.NewPCG(seed, i)))}
+			h := history{environment: newEnvironment(t, rand.New(rand.NewPCG(seed, i))), level: 3 - i%2}
 			h.run(steps)
 		})
 	}

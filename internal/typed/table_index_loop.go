@@ -1,0 +1,144 @@
+package typed
+
+import (
+	"bytes"
+	"iter"
+	"reflect"
+	"slices"
+
+	"github.com/oarlock/oarlock/internal/rows"
+)
+
+// An indexLoop keeps a loop over an index current while its body writes to the table (design/transactions.md#loops-that-write).
+// It derives the entries of changed rows itself, so its result does not depend on whether the program declares the index.
+type indexLoop struct {
+	table   *table
+	indexer *Indexer
+	span    rows.Span
+	pair    reflect.Value // a struct with a variable for each of the two keys of an entry
+
+	oldRows   map[string][]byte // the changed rows as they were at the start, by key; nil for a new row
+	isCleared bool
+
+	deriver *deriver
+	// hasTurn says whether the loop has yielded an entry, or will come to it. Any other entry has a turn if its row had it at
+	// the start.
+	hasTurn   map[string]bool
+	postponed [][]byte // the entries ahead to which rows have moved, in the loop's order
+}
+
+// recordRow must precede each change of the row under key. old is nil if there is none.
+func (l *indexLoop) recordRow(key, old []byte) {
+	if l.oldRows == nil {
+		l.oldRows = map[string][]byte{}
+	}
+	if _, isRecorded := l.oldRows[string(key)]; !isRecorded {
+		l.oldRows[string(key)] = bytes.Clone(old)
+	}
+}
+
+// run passes the current form of the entries that the index had at the start to yield.
+func (l *indexLoop) run(atStart iter.Seq2[[]byte, []byte], yield func(entry []byte) bool) {
+	t := l.table
+	t.indexLoops = append(t.indexLoops, l)
+	defer func() {
+		t.indexLoops = slices.DeleteFunc(t.indexLoops, func(other *indexLoop) bool { return other == l })
+	}()
+	for entry := range atStart {
+		if len(l.postponed) > 0 {
+			entry = bytes.Clone(entry) // The body may call the tree before this entry has its turn.
+		}
+		if !l.visitPostponed(entry, yield) || !l.visit(entry, yield) {
+			return
+		}
+	}
+	l.visitPostponed(nil, yield)
+}
+
+// visitPostponed visits the postponed entries before end, or all if end is nil. It reports whether the loop continues.
+func (l *indexLoop) visitPostponed(end []byte, yield func([]byte) bool) bool {
+	for len(l.postponed) > 0 && (end == nil || l.compare(l.postponed[0], end) < 0) {
+		entry := l.postponed[0]
+		l.postponed = l.postponed[1:]
+		if !l.visit(entry, yield) {
+			return false
+		}
+	}
+	return true
+}
+
+// visit gives an entry its turn, and reports whether the loop continues.
+func (l *indexLoop) visit(entry []byte, yield func([]byte) bool) bool {
+	if l.isCleared {
+		return false
+	}
+	if l.oldRows == nil {
+		return yield(entry)
+	}
+	switch current := l.successor(entry); {
+	case current == nil:
+	case l.compare(current, entry) <= 0:
+		return yield(current)
+	default:
+		i, _ := slices.BinarySearchFunc(l.postponed, current, l.compare)
+		l.postponed = slices.Insert(l.postponed, i, current)
+	}
+	return true
+}
+
+// successor returns entry if its row still has it. Otherwise the turn passes to the row's first entry without one, or to nil.
+func (l *indexLoop) successor(entry []byte) []byte {
+	t := l.table
+	t.mustRead(decodeKey(entry, l.pair))
+	t.key = rows.AppendKey(t.key[:0], l.pair.Field(1))
+	old, isChanged := l.oldRows[string(t.key)]
+	if !isChanged {
+		return entry
+	}
+	current := l.entriesOf(t.key, t.stored())
+	if l.contains(current, entry) {
+		return entry
+	}
+	if l.hasTurn == nil {
+		l.hasTurn = map[string]bool{}
+	}
+	l.hasTurn[string(entry)] = false
+	original := l.entriesOf(t.key, old)
+	for _, candidate := range current {
+		hasTurn, isKnown := l.hasTurn[string(candidate)]
+		if !isKnown {
+			hasTurn = l.contains(original, candidate)
+		}
+		if !hasTurn {
+			l.hasTurn[string(candidate)] = true
+			return candidate
+		}
+	}
+	return nil
+}
+
+// entriesOf returns the entries that a row has in the span, in the loop's order. row may be nil.
+func (l *indexLoop) entriesOf(key, row []byte) [][]byte {
+	if row == nil {
+		return nil
+	}
+	if l.deriver == nil {
+		l.deriver = l.table.newDeriver([]*Indexer{l.indexer})
+	}
+	entries := l.deriver.appendEntries(nil, key, row, l.span)
+	slices.SortFunc(entries, l.compare)
+	return entries
+}
+
+func (l *indexLoop) contains(sorted [][]byte, entry []byte) bool {
+	_, found := slices.BinarySearchFunc(sorted, entry, l.compare)
+	return found
+}
+
+// compare compares entries in the loop's order.
+func (l *indexLoop) compare(a, b []byte) int {
+	if l.span.Backward {
+		return bytes.Compare(b, a)
+	}
+	return bytes.Compare(a, b)
+}
