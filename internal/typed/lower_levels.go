@@ -28,6 +28,12 @@ func (s *tableSet) loopsYieldOldRows() bool { return s.level < level3 }
 // allowsPrefixOfString reports whether Prefix over a table's whole string key selects that one key instead of failing.
 func (s *tableSet) allowsPrefixOfString() bool { return s.level < level3 }
 
+// storesFlawedMessages reports whether Put drops a message's unknown fields and extensions, and accepts text that is not UTF-8.
+func (s *tableSet) storesFlawedMessages() bool { return s.level < level3 }
+
+// losesResultsWithInvalidText reports whether a command has no result if a message in it has text that is not UTF-8.
+func (s *State) losesResultsWithInvalidText() bool { return s.level < level3 }
+
 // Below level 1.
 
 // decodesAsTheLibrary reports whether commands and snapshots may have numbers out of range, unknown fields, trailing bytes

@@ -40,13 +40,15 @@ func (d *decoder) message(n *node, v reflect.Value) error {
 	if !d.discards {
 		m = messageIn(v)
 	}
-	return d.wireMessage(&wireReader{data: data}, n, m, 0)
+	return d.wireMessage(&wireReader{data: data, allowsInvalidText: d.answer}, n, m, 0)
 }
 
 // A wireReader reads the parts of records.
 type wireReader struct {
 	data  []byte // the unread rest
 	depth int    // the number of enclosing messages, groups and entries
+
+	allowsInvalidText bool
 }
 
 func (r *wireReader) varint() (uint64, error) {
@@ -135,7 +137,7 @@ func (r *wireReader) skip(number protoreflect.FieldNumber, wire wireType) error 
 // delimited reads a value with a length, and returns a reader for it.
 func (r *wireReader) delimited() (wireReader, error) {
 	_, data, err := r.payload(lengthWire)
-	return wireReader{data, r.depth}, err
+	return wireReader{data, r.depth, r.allowsInvalidText}, err
 }
 
 // wireMessage merges records into m. If m is nil, it only checks them.
@@ -315,7 +317,7 @@ func (r *wireReader) scalar(kind protoreflect.Kind, wire wireType, isWanted bool
 	switch {
 	case err != nil:
 		return v, err
-	case kind == protoreflect.StringKind && !utf8.Valid(data):
+	case kind == protoreflect.StringKind && !r.allowsInvalidText && !utf8.Valid(data):
 		return v, errNotUTF8
 	case !isWanted:
 		return v, nil

@@ -32,7 +32,7 @@ func (e *encoder) message(n *node, v reflect.Value) error {
 		e.storedMessage(n, messageIn(v))
 		return nil
 	}
-	w := wireEncoder{isArgument: e.format == commandFormat}
+	w := wireEncoder{isArgument: e.format == commandFormat, allowsInvalidText: e.allowsInvalidText}
 	err := w.message(n, messageIn(v))
 	e.out = append(appendLength(e.out, w.size, binCodes), w.output()...)
 	return err
@@ -43,11 +43,12 @@ func (e *encoder) message(n *node, v reflect.Value) error {
 // It writes from the end to the beginning, because a length precedes its value. Moving each value instead would take
 // quadratic time for deep messages.
 type wireEncoder struct {
-	isArgument bool
-	space      []byte // the output is its end
-	size       int
-	depth      int
-	ancestors  map[protoreflect.ProtoMessage]bool // as in encoder
+	isArgument        bool
+	allowsInvalidText bool
+	space             []byte // the output is its end
+	size              int
+	depth             int
+	ancestors         map[protoreflect.ProtoMessage]bool // as in encoder
 }
 
 func (w *wireEncoder) output() []byte { return w.space[len(w.space)-w.size:] }
@@ -118,7 +119,7 @@ func (w *wireEncoder) message(n *node, m protoreflect.Message) error {
 }
 
 func checkNoExtension(n *node, m protoreflect.Message) error {
-	if n.descriptor.ExtensionRanges().Len() == 0 {
+	if !n.isExtensible {
 		return nil
 	}
 	for d := range m.Range {
@@ -191,7 +192,7 @@ func (w *wireEncoder) record(number protoreflect.FieldNumber, kind protoreflect.
 	case protoreflect.MessageKind:
 		err = w.message(n, v.Message())
 	case protoreflect.StringKind:
-		if !utf8.ValidString(v.String()) {
+		if !w.allowsInvalidText && !utf8.ValidString(v.String()) {
 			return errNotUTF8
 		}
 		copy(w.reserve(len(v.String())), v.String())

@@ -3,6 +3,7 @@ package typed
 import (
 	"encoding/binary"
 	"reflect"
+	"unicode/utf8"
 
 	"github.com/vmihailenco/msgpack/v5/msgpcode"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -11,31 +12,33 @@ import (
 // In a row, a message has the bytes of a struct, so the hash needs no code for it.
 
 // storedMessage is numberedFields for a message. Rows are not recursive, and have no methods in there, so it cannot fail.
+// It only notes flaws.
 func (e *encoder) storedMessage(n *node, m protoreflect.Message) {
 	header, count := len(e.out), 0
 	e.out = appendLength(e.out, len(n.stored), mapCodes)
 	for _, f := range n.stored {
 		if v, ok := f.proto.valueIn(m); ok {
 			e.out = appendShortestUint(e.out, f.column.number)
-			e.storedField(f.proto, v)
+			e.storedField(n, f.proto, v)
 			count++
 		}
 	}
 	e.setFieldCount(n, header, count)
+	e.noteUnknownFields(n, m)
 }
 
-func (e *encoder) storedField(p *protoField, v protoreflect.Value) {
+func (e *encoder) storedField(n *node, p *protoField, v protoreflect.Value) {
 	switch p.shape {
 	case plainShape:
-		e.storedValue(p, v)
+		e.storedValue(n, p, v)
 	case optionalShape:
 		e.out = append(e.out, optionalCode)
-		e.storedValue(p, v)
+		e.storedValue(n, p, v)
 	case listShape:
 		list := v.List()
 		e.out = appendLength(e.out, list.Len(), arrayCodes)
 		for i := range list.Len() {
-			e.storedValue(p, list.Get(i))
+			e.storedValue(n, p, list.Get(i))
 		}
 	case mapShape:
 		entries := entriesOf(v.Map())
@@ -43,8 +46,8 @@ func (e *encoder) storedField(p *protoField, v protoreflect.Value) {
 		e.out = appendLength(e.out, len(entries), mapCodes)
 		for i, entry := range entries {
 			starts[i] = len(e.out)
-			e.out = appendStoredScalar(e.out, p.keyKind, entry.key)
-			e.storedValue(p, entry.value)
+			e.storedScalar(n, p.number, p.keyKind, entry.key)
+			e.storedValue(n, p, entry.value)
 		}
 		if len(starts) > 1 {
 			e.sortEntries(starts)
@@ -63,12 +66,20 @@ func entriesOf(m protoreflect.Map) []protoEntry {
 	return entries
 }
 
-func (e *encoder) storedValue(p *protoField, v protoreflect.Value) {
+func (e *encoder) storedValue(n *node, p *protoField, v protoreflect.Value) {
 	if p.message != nil {
 		e.storedMessage(p.message, v.Message())
 	} else {
-		e.out = appendStoredScalar(e.out, p.kind, v)
+		e.storedScalar(n, p.number, p.kind, v)
 	}
+}
+
+// storedScalar appends a value or a key of a field of the message n.
+func (e *encoder) storedScalar(n *node, number protoreflect.FieldNumber, kind protoreflect.Kind, v protoreflect.Value) {
+	if kind == protoreflect.StringKind && !utf8.ValidString(v.String()) {
+		e.noteInvalidText(n, number, v.String())
+	}
+	e.out = appendStoredScalar(e.out, kind, v)
 }
 
 // appendStoredScalar writes what appendScalar writes for the Go type of the kind.

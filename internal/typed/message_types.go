@@ -62,7 +62,8 @@ func emptyMessage(t reflect.Type) protoreflect.Message {
 
 // messageNode is what a node needs only if it is a message.
 type messageNode struct {
-	descriptor protoreflect.MessageDescriptor // nil if only the active schema has the message
+	descriptor   protoreflect.MessageDescriptor // nil if only the active schema has the message
+	isExtensible bool
 	// byNumber has the program's fields. In a command, it also has the active ones that the program drops.
 	byNumber map[protoreflect.FieldNumber]*field
 }
@@ -162,6 +163,7 @@ func (r *tree) buildMessage(m protoreflect.Message, path string) (n *node, recur
 	}
 	n = newMessageNode(reflect.TypeOf(m.Interface()).Elem(), path)
 	n.descriptor, n.dropped, r.hasMessage = m.Descriptor(), r.messages.droppedIn(name), true
+	n.isExtensible = n.descriptor.ExtensionRanges().Len() > 0
 	if path == "" {
 		r.messages.pathless[name] = n
 	} else {

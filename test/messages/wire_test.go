@@ -279,6 +279,9 @@ func TestResultThatCannotBeEncodedLeavesTheCommandExecuted(t *testing.T) {
 		"the value contains itself":       cyclic,
 	} {
 		e := newEcho[*pb.Tree]()
+		if result != cyclic {
+			require.NoError(t, e.activate(e.Schema())) // Only level 2 loses this result.
+		}
 		e.replace = func(*pb.Tree) *pb.Tree { return result }
 		before := e.StateHash()
 		_, err := e.call(nil)
@@ -289,8 +292,10 @@ func TestResultThatCannotBeEncodedLeavesTheCommandExecuted(t *testing.T) {
 		require.Len(t, e.Inspect().CallProblems, 1)
 		require.Contains(t, e.Inspect().CallProblems[0], cause)
 
-		_, err = e.query.Ask(t.Context(), e.server, nil)
-		require.ErrorContains(t, err, cause)
+		if result == cyclic {
+			_, err = e.query.Ask(t.Context(), e.server, nil)
+			require.ErrorContains(t, err, cause)
+		}
 		_, err = e.call(result)
 		require.ErrorContains(t, err, "the command cannot be encoded")
 	}
@@ -310,11 +315,13 @@ func TestUnknownFieldsReachTheLeaderButNoResultOrRow(t *testing.T) {
 
 	lacking.replace = func(*emptypb.Empty) *emptypb.Empty { return proxy }
 	require.Empty(t, wireOf(t, lacking.execute(bin(""))))
-	require.Empty(t, newStore[*emptypb.Empty]().put(t, proxy).get(t, 0).ProtoReflect().GetUnknown())
+	require.Contains(t, newStore[*emptypb.Empty]().tryPut(t, proxy), "state.Rows[].1 is an unknown field")
 
 	extended := new(pb.Legacy)
 	proto.SetExtension(extended, pb.E_Extra, int32(1))
 	_, err = newEcho[*pb.Legacy]().call(extended)
 	require.ErrorContains(t, err, "has the extension oarlock.test.extra")
-	require.False(t, proto.HasExtension(newStore[*pb.Legacy]().put(t, extended).get(t, 0), pb.E_Extra))
+	atLevel2 := newStore[*pb.Legacy]()
+	require.NoError(t, atLevel2.activate(atLevel2.Schema()))
+	require.False(t, proto.HasExtension(atLevel2.put(t, extended).get(t, 0), pb.E_Extra))
 }
