@@ -134,6 +134,17 @@ func (r *wireReader) skip(number protoreflect.FieldNumber, wire wireType) error 
 	return err
 }
 
+// keepUnknown is like skip, but adds the record to the unknown fields of m.
+func (r *wireReader) keepUnknown(number protoreflect.FieldNumber, wire wireType, m protoreflect.Message) error {
+	rest := r.data
+	if err := r.skip(number, wire); err != nil {
+		return err
+	}
+	unknown := binary.AppendUvarint(m.GetUnknown(), uint64(number)<<wireTypeBits|uint64(wire))
+	m.SetUnknown(append(unknown, rest[:len(rest)-len(r.data)]...))
+	return nil
+}
+
 // delimited reads a value with a length, and returns a reader for it.
 func (r *wireReader) delimited() (wireReader, error) {
 	_, data, err := r.payload(lengthWire)
@@ -147,6 +158,9 @@ func (d *decoder) wireMessage(r *wireReader, n *node, m protoreflect.Message, gr
 		if f == nil || !f.active {
 			if d.closed {
 				return d.unknownNumberError(n, strconv.Itoa(int(number)))
+			}
+			if d.answer && !n.dropsNumber(number) {
+				return r.keepUnknown(number, wire, m)
 			}
 			return r.skip(number, wire)
 		}

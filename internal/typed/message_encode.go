@@ -95,13 +95,6 @@ func (w *wireEncoder) message(n *node, m protoreflect.Message) error {
 		w.ancestors[m.Interface()] = true
 		defer delete(w.ancestors, m.Interface())
 	}
-	if w.isArgument {
-		if err := checkNoExtension(n, m); err != nil {
-			return err
-		}
-		unknown := m.GetUnknown() // The servers may know these fields. If not, the caller must learn that.
-		copy(w.reserve(len(unknown)), unknown)
-	}
 	w.depth++
 	for _, f := range slices.Backward(n.stored) {
 		v, ok := f.proto.valueIn(m)
@@ -115,7 +108,14 @@ func (w *wireEncoder) message(n *node, m protoreflect.Message) error {
 		}
 	}
 	w.depth--
-	return nil
+	if !w.isArgument {
+		return nil
+	}
+	// The servers may know these fields. If not, the caller must learn that. They precede the others, so that the member of a
+	// oneof that the caller has set wins.
+	unknown := m.GetUnknown()
+	copy(w.reserve(len(unknown)), unknown)
+	return checkNoExtension(n, m)
 }
 
 func checkNoExtension(n *node, m protoreflect.Message) error {

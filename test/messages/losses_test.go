@@ -120,3 +120,38 @@ func TestListingCarriesInvalidTextAsItIs(t *testing.T) {
 	_, err = e.call(nil)
 	require.ErrorContains(t, err, "the command was executed, but its result cannot be encoded")
 }
+
+func TestOlderCallerWritesBackTheFieldsThatItLacks(t *testing.T) {
+	r := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
+	newer, older, dropping := newEcho[*pb.Card](), newEcho[*pb.NarrowCard](), newEcho[*pb.NarrowCard](dropCardFields)
+	for range *rounds {
+		card := random[*pb.Card](r)
+		newer.replace = func(*pb.Card) *pb.Card { return card }
+		answer, err := older.query.Ask(t.Context(), newer.server, nil)
+		require.NoError(t, err)
+		result, err := older.model.Propose(t.Context(), newer.server, nil)
+		require.NoError(t, err)
+
+		want := proto.CloneOf(card)
+		want.Name, want.Ratio = "edited", card.Ratio // A clone loses a negative zero.
+		setsPassword := r.IntN(2) == 0               // It must win over an unknown member of its oneof.
+		if setsPassword {
+			want.Secret = &pb.Card_Key{Key: []byte("new")}
+		}
+		for _, read := range []*pb.NarrowCard{answer, result} {
+			read.SetTitle("edited")
+			if setsPassword {
+				read.SetPassword([]byte("new"))
+			}
+			_, err = older.model.Propose(t.Context(), newer.server, read)
+			require.NoError(t, err)
+			require.Equal(t, pb.Describe(want), pb.Describe(newer.received))
+		}
+
+		// A caller does not keep the numbers that it drops, which the leader rejects after their removal.
+		answer, err = dropping.query.Ask(t.Context(), newer.server, nil)
+		require.NoError(t, err)
+		_, err = dropping.call(answer)
+		require.NoError(t, err)
+	}
+}
