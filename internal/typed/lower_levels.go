@@ -34,6 +34,9 @@ func (s *tableSet) storesFlawedMessages() bool { return s.level < level3 }
 // losesResultsWithInvalidText reports whether a command has no result if a message in it has text that is not UTF-8.
 func (s *State) losesResultsWithInvalidText() bool { return s.level < level3 }
 
+// losesPointersToNil reports whether a pointer in a command's result arrives as nil if it leads to a nil slice, map or pointer.
+func (s *State) losesPointersToNil() bool { return s.level < level3 }
+
 // Below level 1.
 
 // decodesAsTheLibrary reports whether commands and snapshots may have numbers out of range, unknown fields, trailing bytes
