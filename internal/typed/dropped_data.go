@@ -107,7 +107,7 @@ func (c *droppedData) countElements(r reader, path, description string) (count u
 
 // isZeroToken reports whether an encoded scalar is the zero value of its type.
 func isZeroToken(token []byte, isFixedArray bool) bool {
-	d := decoder{reader: reader{data: token}}
+	d := decoder{reader: reader{data: token}, snapshot: true}
 	isNonzero := func(b byte) bool { return b != 0 }
 	switch code := token[0]; {
 	case code == msgpcode.Nil, code == msgpcode.False:

@@ -37,6 +37,9 @@ func (s *State) losesResultsWithInvalidText() bool { return s.level < level3 }
 // losesPointersToNil reports whether a pointer in a command's result arrives as nil if it leads to a nil slice, map or pointer.
 func (s *State) losesPointersToNil() bool { return s.level < level3 }
 
+// snapshotsLoseZones reports whether a time outside tables comes back from a snapshot in UTC.
+func (s *State) snapshotsLoseZones() bool { return s.level < level3 }
+
 // Below level 1.
 
 // decodesAsTheLibrary reports whether commands and snapshots may have numbers out of range, unknown fields, trailing bytes

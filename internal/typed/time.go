@@ -10,8 +10,8 @@ import (
 	"github.com/vmihailenco/msgpack/v5/msgpcode"
 )
 
-// A time.Time is encoded as a MessagePack timestamp, which has no time zone. It is always decoded in UTC and without a
-// monotonic reading, because the local zone and the monotonic clock differ between servers.
+// A time.Time is encoded as a MessagePack timestamp, which has no time zone. It is decoded in UTC and without a
+// monotonic reading, because the local zone and the monotonic clock differ between servers. time_zones.go has the exception.
 
 var timeType = reflect.TypeFor[time.Time]()
 
@@ -23,7 +23,10 @@ const (
 	secondsBits        = 34   // the width of the seconds field in an 8-byte timestamp
 )
 
-var errNotUTC = errors.New("a time is not in UTC, and a snapshot would lose its zone; store t.UTC()")
+var (
+	errNotUTC    = errors.New("a time is not in UTC, and a snapshot would lose its zone; store t.UTC()")
+	errLocalTime = errors.New("a time is in the local zone, which may differ between servers; store t.UTC(), or choose a zone with t.In")
+)
 
 // wrapsTime reports whether t is a struct that only embeds a time.Time, usually to give it another form in JSON. Rows and
 // calls treat it as that time, because its inherited methods would keep the zone.
@@ -50,6 +53,15 @@ func (e *encoder) time(n *node, v reflect.Value) error {
 	if e.requiresUTC && !isUTC(t) {
 		return n.inPlace(errNotUTC)
 	}
+	if e.refusesLocalTime && t.Location() == time.Local {
+		return n.inPlace(errLocalTime)
+	}
+	if e.keepsZones {
+		if z := zoneOf(t); z != utcZone {
+			e.out = appendZonedTime(e.out, t, z)
+			return nil
+		}
+	}
 	switch seconds, nanos := uint64(t.Unix()), uint64(t.Nanosecond()); {
 	case seconds>>32 == 0 && nanos == 0:
 		e.out = binary.BigEndian.AppendUint32(append(e.out, msgpcode.FixExt4, timestampExtension), uint32(seconds))
@@ -72,7 +84,7 @@ func (n *node) inPlace(err error) error {
 
 var errNoTimestamp = errors.New("a time must be a MessagePack timestamp (extension -1)")
 
-func (d *decoder) time(v reflect.Value) error {
+func (d *decoder) time(v reflect.Value) (err error) {
 	if d.skipNil() {
 		v.SetZero()
 		return nil
@@ -87,7 +99,10 @@ func (d *decoder) time(v reflect.Value) error {
 	}
 	body := token[1+extLengthSize(token[0]):]
 	var seconds, nanos uint64
+	var encodedZone []byte
 	switch extension, b := body[0], body[1:]; {
+	case extension == zonedTimeExtension && d.snapshot && len(b) > 12:
+		seconds, nanos, encodedZone = binary.BigEndian.Uint64(b[4:]), uint64(binary.BigEndian.Uint32(b)), b[12:]
 	case extension != timestampExtension:
 		return errNoTimestamp
 	case len(b) == 4:
@@ -103,12 +118,16 @@ func (d *decoder) time(v reflect.Value) error {
 	if nanos >= uint64(time.Second) {
 		return fmt.Errorf("a timestamp has %d nanoseconds, which is more than a second", nanos)
 	}
+	t := time.Unix(int64(seconds), int64(nanos)).UTC()
+	if encodedZone != nil {
+		t, err = d.inZone(t, encodedZone)
+	}
 	// Value.Set would allocate a copy. A struct that wraps a time has the same address.
-	*(*time.Time)(v.Addr().UnsafePointer()) = time.Unix(int64(seconds), int64(nanos)).UTC()
-	return nil
+	*(*time.Time)(v.Addr().UnsafePointer()) = t
+	return err
 }
 
-// hashTime hashes t without its time zone and monotonic reading, which a snapshot does not keep.
+// hashTime hashes t without its time zone and monotonic reading, which may differ between servers.
 func hashTime(t time.Time) uint64 {
 	if t.IsZero() {
 		return 0
@@ -116,14 +135,14 @@ func hashTime(t time.Time) uint64 {
 	return combine(uint64(t.Unix()), uint64(t.Nanosecond()))
 }
 
-// CheckTimes returns an error if a time in the state would come back from a snapshot with another zone, or without its
-// monotonic reading.
+// CheckTimes returns an error if a time in the state would come back from a snapshot with another zone, or if it has the
+// server's local zone. Only such a time can have a monotonic reading.
 func (s *State) CheckTimes() error {
 	if !s.trees.state.hasTime {
 		return nil
 	}
-	e := encoder{format: typedState, requiresUTC: true}
-	if err := e.value(s.trees.state.root, s.root); errors.Is(err, errNotUTC) {
+	e := encoder{format: typedState, requiresUTC: s.snapshotsLoseZones(), refusesLocalTime: true}
+	if err := e.value(s.trees.state.root, s.root); errors.Is(err, errNotUTC) || errors.Is(err, errLocalTime) {
 		return err
 	}
 	return nil // Snapshot reports other errors.

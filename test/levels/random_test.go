@@ -37,6 +37,7 @@ func (m *memo) UnmarshalText(text []byte) (err error) {
 type depot struct {
 	Sum         int
 	Opened      time.Time
+	Closed      time.Time // set only at level 3, which keeps its zone
 	Spare       []int
 	Left, Right []int
 	Memo        memo
@@ -56,6 +57,7 @@ const (
 	setTimer
 	spoil // writes the values that a snapshot changes
 	look
+	setZone
 )
 
 type order struct {
@@ -65,9 +67,9 @@ type order struct {
 
 // A sight is what the operation look finds.
 type sight struct {
-	sum, later, rows, evenRows, memo int
-	opened                           int64
-	isSpoiled                        [4]bool // by the zone, the capacity, shared memory and the private field
+	sum, later, rows, evenRows, memo, offset int
+	opened                                   int64
+	isSpoiled                                [4]bool // by the zone, the capacity, shared memory and the private field
 }
 
 const spareCapacity = 1000
@@ -84,14 +86,17 @@ func (d *depot) execute(e oarlock.Entry, o order) {
 		d.Opened, d.Spare = time.Unix(int64(o.Number), 0).In(time.FixedZone("", 3600)), make([]int, 1, spareCapacity)
 		d.Left, d.Memo, d.Later = []int{o.Number}, memo{o.Number, 1}, o.Number
 		d.Right = d.Left
+	case setZone:
+		d.Closed = d.Closed.In(time.FixedZone("", o.Number))
 	case doNothing, look:
 	}
 }
 
 func (d *depot) look() sight {
+	_, offset := d.Closed.Zone()
 	return sight{
 		sum: d.Sum, later: d.Later, rows: d.Rows.Len(), evenRows: len(slices.Collect(byParity.Find(&d.Rows, 0))),
-		memo: d.Memo.number, opened: max(d.Opened.Unix(), 0),
+		memo: d.Memo.number, opened: max(d.Opened.Unix(), 0), offset: offset,
 		isSpoiled: [4]bool{
 			d.Opened.Location() != time.UTC, cap(d.Spare) == spareCapacity, len(d.Left) > 0 && &d.Left[0] == &d.Right[0], d.Memo.reads > 0,
 		},
@@ -114,6 +119,7 @@ func newDepotModel(report func(sight)) *oarlock.Model[*depot, order, int] {
 // oracle is what a depot must contain.
 type oracle struct {
 	sum, spoiled int
+	offset       int
 	rows         [8]bool
 	due          int64 // 0 without a timer
 	isMarked     bool  // a wrapped model has executed a command of level 3
@@ -136,12 +142,14 @@ func (o *oracle) execute(now int64, c order) {
 		o.due = now + int64(c.Number)
 	case spoil:
 		o.spoiled = c.Number
+	case setZone:
+		o.offset = c.Number
 	case doNothing, look:
 	}
 }
 
 func (o *oracle) look(h host) sight {
-	s := sight{sum: o.sum, memo: o.spoiled, opened: int64(o.spoiled)}
+	s := sight{sum: o.sum, memo: o.spoiled, opened: int64(o.spoiled), offset: o.offset}
 	if !h.getsSchema {
 		s.later = o.spoiled
 	}
@@ -203,7 +211,7 @@ func (h *history) command() {
 		c.Operation = add
 	case h.r.IntN(2) == 0:
 	case hasLevel3:
-		c.Operation = look
+		c.Operation = []operation{look, look, setZone}[h.r.IntN(3)]
 	default:
 		c.Operation = spoil
 	}

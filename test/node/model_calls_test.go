@@ -189,14 +189,14 @@ func TestNamedCommandsPassTheConformanceSuite(t *testing.T) {
 	})
 }
 
-func TestSuiteReportsATimeThatIsNotInUTC(t *testing.T) {
+func TestSuiteReportsATimeInTheLocalZone(t *testing.T) {
 	m := oarlock.NewModel(map[int]time.Time{}, func(s map[int]time.Time, _ oarlock.Entry, n int) (int, error) {
 		s[n] = time.Unix(int64(n), 0)
 		return n, nil
 	})
 	report, err := smtest.Check(m.New, smtest.Options{Examples: [][]byte{m.Encode(1)}, Commands: 20, SnapshotsUnchecked: true})
 	require.NoError(t, err)
-	require.ErrorContains(t, report.Err(), "state[]: a time is not in UTC")
+	require.ErrorContains(t, report.Err(), "state[]: a time is in the local zone")
 }
 
 // Other languages depend on these bytes, and so does the log.
