@@ -29,7 +29,7 @@ func oargo_client_backup(
 		options := client.BackupOptions{
 			Server: raft.ServerID(o.server), History: o.flags&C.OAR_BACKUP_HISTORY != 0,
 			FullSpeed: o.flags&C.OAR_BACKUP_FULL_SPEED != 0, Force: o.flags&C.OAR_BACKUP_FORCE != 0,
-			AllGroups: true, Partial: o.flags&C.OAR_BACKUP_PARTIAL != 0,
+			Partial: o.flags&C.OAR_BACKUP_PARTIAL != 0,
 		}
 		b := clientOf(h)
 		err := b.awaitCluster(ctx)

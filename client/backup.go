@@ -22,7 +22,7 @@ type BackupOptions struct {
 	// for a minute.
 	BytesPerSecondMax int64
 	// Progress, if not nil, is called after each chunk with the number of bytes written so far and the estimated total.
-	// It runs on the goroutine that called Backup.
+	// For a single group, it runs on the goroutine that called Backup.
 	Progress func(done, total int64)
 	// FullSpeed makes the backup as fast as possible, at the expense of other requests. By default, a backup works for at
 	// most a sixteenth of the time while its server executes commands, and at full speed while the server is idle.
@@ -30,21 +30,21 @@ type BackupOptions struct {
 	// Force lets BackupFile replace any regular file, as backup.ReplaceFile does.
 	Force bool
 	// Notice, if not nil, receives messages for a person: what the backup is waiting for, and problems that do not make
-	// it fail. It runs on the goroutine that called Backup.
+	// it fail. For a single group, it runs on the goroutine that called Backup.
 	Notice func(message string)
-	// AllGroups backs up every group of the cluster, unless Options.Group is set. If there are several, the result is a backup set.
-	// It holds every write that was acknowledged before the call, but its groups are captured at different times. Progress and
-	// Notice then run on other goroutines, one call at a time. A cluster with shards is always backed up as if AllGroups were set.
+	// AllGroups has no effect: a backup covers all groups unless Options.Group is set.
 	AllGroups bool
 	// Partial lets a backup set leave out groups that cannot be backed up, except the first. Info.Missing lists them.
 	// Without it, such a group fails the backup with backup.ErrMissing.
 	Partial bool
 }
 
-// Backup streams a backup of the group to the given writer while the cluster keeps serving requests. If the cluster has
-// shards and Options.Group is not set, it covers the whole cluster instead (see BackupOptions.AllGroups). The backup
-// contains every write that was acknowledged before the call. Backup waits up to 10 s for a leader and uses a few MiB of
-// memory. Commands take priority, so a backup can take 16 times as long on a busy cluster (see BackupOptions.FullSpeed).
+// Backup streams a backup of all groups and shards to the given writer, or of Options.Group if that is set. The cluster keeps
+// serving requests. The backup contains every write that was acknowledged before the call. Several groups give a backup
+// set, whose groups are captured at different times. Progress and Notice then run on other goroutines, one call at a time.
+//
+// Backup waits up to 10 s for a leader and uses a few MiB of memory. Commands take priority, so a backup can take 16 times
+// as long on a busy cluster (see BackupOptions.FullSpeed).
 // If a server's snapshot makes no progress for a few minutes, Backup asks the next server.
 //
 // If the connection is lost, Backup spends up to 45 s trying to reconnect, and then resumes where it stopped. If Backup

@@ -21,7 +21,7 @@ func TestEveryKindOfCallFollowsTheClusterWhicheverCameFirst(t *testing.T) {
 		"plain": func(ctx context.Context, c *client.Client) error { return c.Barrier(ctx) },
 		"group": func(ctx context.Context, c *client.Client) error { return c.Group(1).Barrier(ctx) },
 		"backup": func(ctx context.Context, c *client.Client) error {
-			_, err := c.Backup(ctx, io.Discard, client.BackupOptions{AllGroups: true})
+			_, err := c.Backup(ctx, io.Discard, client.BackupOptions{})
 			return err
 		},
 		"log": func(ctx context.Context, c *client.Client) error {

@@ -30,7 +30,7 @@ func (c *Client) ForGroup(group raft.GroupID) (*Client, error) {
 // Group returns the client for a group of the same cluster; 0 means the default group. The group's client works until its
 // parent, the client from New, is closed. Its own Close does nothing.
 //
-// Its backups cover only that group, even if id is 0 in a cluster with shards.
+// Its backups, state checks and upgrades cover only that group, even if id is 0.
 //
 // All these clients share one connection to each server. Each has its own sessions, Seen, backoff and limits, and uses no
 // CPU time while it is idle. Feeds, backups and the other calls that open a connection of their own still do so.

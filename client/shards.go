@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/system/progress"
@@ -173,7 +174,7 @@ func (c *Client) startCatalog(ctx context.Context) error {
 				return err
 			}
 		}
-		status, err := first.Upgrade(ctx, wire.UpgradeStartCatalog)
+		status, err := admin.Of(first).Upgrade(ctx, wire.UpgradeStartCatalog)
 		if err == nil && status.Catalog || err != nil && !errors.Is(err, ErrUnknown) {
 			return err
 		}

@@ -47,18 +47,32 @@ const (
 	DifferenceHidden  = wire.DifferenceHidden
 )
 
-// Check compares the group's replicas now, however long hashing their states takes. It waits up to 15 s for a leader.
-// Neither a difference nor an unreachable member is an error: use CheckResult.Agrees. The call is safe to retry.
+// Check compares the replicas now, however long hashing their states takes. It covers all groups and shards, or Options.Group
+// if that is set. It waits up to 15 s for each group's leader. Neither a difference nor an unreachable member is an error: use
+// CheckResult.Agrees. If some groups cannot be checked, the error names them, and the result describes the others. The call is
+// safe to retry.
+//
+// With several groups, Replicas has each server's worst outcome, and Index is that of group 1. A replica's Reason and a
+// difference's Text name the group. CheckSave needs a single group, and otherwise fails with ErrSeveralGroups.
 //
 // To abort any of the calls for state checks, cancel ctx; closing the Client does not abort them.
 func (c *Client) Check(ctx context.Context, action CheckAction) (result CheckResult, err error) {
-	return admin.Of(c).Check(ctx, action)
+	if action == CheckSave { // One result cannot name the saved states of several groups.
+		if err := c.RequireSingleGroup(ctx); err != nil {
+			return result, err
+		}
+	}
+	return admin.Of(c).CheckCluster(ctx, action)
 }
 
 // SaveStates makes every replica save its state at one index, and writes each state to a backup file in dir, which must
 // exist. It returns the result of the comparison at that index, and the paths of the files by server. If a member's
-// state is missing, SaveStates writes the other files and returns them together with an error.
+// state is missing, SaveStates writes the other files and returns them together with an error. If the cluster has
+// several groups and Options.Group is not set, it fails with ErrSeveralGroups.
 func (c *Client) SaveStates(ctx context.Context, dir string) (result CheckResult, files map[raft.ServerID]string, err error) {
+	if err := c.RequireSingleGroup(ctx); err != nil {
+		return result, nil, err
+	}
 	return admin.Of(c).SaveStates(ctx, dir)
 }
 

@@ -37,10 +37,15 @@ const (
 	UpgradeLevel2 = wire.UpgradeLevel2
 )
 
-// Upgrade has the leader perform an action, and returns the group's status after the action and the activations that
-// follow from it. It waits up to 15 s for a leader. Every action can safely be repeated. If the error matches
-// ErrUnknown, the action may have been performed; after any other error, nothing was changed. ErrUpgrade means that the
-// leader has refused the action. To abort the call, cancel ctx; closing the Client does not abort it.
+// Upgrade performs an action in all groups and shards, or in Options.Group if that is set. It returns the status after the
+// action and the activations that follow from it. It waits up to 15 s for each group's leader. Every action can safely be
+// repeated. If it fails in some groups, the error names them. If the error matches ErrUnknown, the action may have been
+// performed, at least in some groups; after any other error, nothing was changed. ErrUpgrade means that a leader has refused
+// the action. To abort the call, cancel ctx; closing the Client does not abort it.
+//
+// With several groups, Level is the lowest of any group, and LevelDue is set if every group can reach a higher one.
+// Finalized and Held are true if they are true of every group. The versions are those of the first group that has a
+// blocker or a version left to activate, or else of group 1. Each blocker's Reason names the first group that it blocks.
 func (c *Client) Upgrade(ctx context.Context, action UpgradeAction) (status UpgradeStatus, err error) {
-	return admin.Of(c).Upgrade(ctx, action)
+	return admin.Of(c).UpgradeCluster(ctx, action)
 }

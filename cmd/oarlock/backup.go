@@ -143,7 +143,7 @@ func takeBackup(ctx context.Context, configPath, path string, f backupFlags) (er
 	o := client.BackupOptions{
 		Server: raft.ServerID(f.server), History: f.history, BytesPerSecondMax: int64(f.rate) << 20, Progress: progress.show,
 		FullSpeed: f.fullSpeed, Force: f.force, Notice: func(message string) { fmt.Fprintln(stderr, message) },
-		AllGroups: true, Partial: f.partial,
+		Partial: f.partial,
 	}
 	var info backup.Info
 	if path == stdioName {

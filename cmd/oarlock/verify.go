@@ -322,7 +322,7 @@ func (g *adminCall) replaceState(word string, force bool) (err error) {
 	defer func() { err = errors.Join(err, printJSONIf(g.flags.json, view)) }()
 	fmt.Fprintf(textOutput(g.flags.json), "server %d now has the state of server %d; `oarlock state save %s --replaced %d` fetches its old state\n",
 		id, done.From, g.targetArgs(), id)
-	result, err := g.client.Check(g.ctx, client.CheckNow)
+	result, err := admin.Of(g.client).Check(g.ctx, client.CheckNow)
 	if err != nil {
 		return withCode(exitNoResult, fmt.Errorf("the new state was not verified; run `oarlock verify`: %w", err))
 	}

@@ -35,7 +35,7 @@ func (a *Admin) backupGroups(ctx context.Context, to io.Writer, o BackupOptions,
 		return backup.Info{}, fmt.Errorf("client: BytesPerSecondMax is %d, must be 0 or at least %d", rate, backupRateMin)
 	}
 	groups, hasCatalog := []raft.GroupID{a.Servers().ID}, false
-	if o.AllGroups && a.ChosenGroup() == 0 {
+	if a.ChosenGroup() == 0 {
 		var err error
 		if groups, hasCatalog, err = a.ApplicationGroups(ctx); err != nil {
 			return backup.Info{}, err

@@ -12,7 +12,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// SummarizeUpgrades turns the results of UpgradeGroups into one status, as oarlock.Node.Upgrade describes it.
+// SummarizeUpgrades turns the results of UpgradeGroups into one status, as client.Client.Upgrade describes it.
 func SummarizeUpgrades(action wire.UpgradeAction, results []Result[wire.UpgradeStatus]) (sum wire.UpgradeStatus, err error) {
 	if len(results) == 1 {
 		return results[0].Value, results[0].Err
@@ -77,7 +77,7 @@ func hasStepLeft(r Result[wire.UpgradeStatus]) bool {
 	return r.Value.Version < r.Value.VersionMax || len(r.Value.Blockers) > 0
 }
 
-// SummarizeChecks turns the results of CheckGroups into one, as oarlock.Node.Verify describes it.
+// SummarizeChecks turns the results of CheckGroups into one, as client.Client.Check describes it.
 func SummarizeChecks(results []Result[wire.CheckResult]) (sum wire.CheckResult, err error) {
 	if len(results) == 1 {
 		return results[0].Value, results[0].Err

@@ -261,7 +261,7 @@ func TestSetThatIsDeletedDuringABackupIsLeftOutWhole(t *testing.T) {
 		c.createOf("kv", "later", 1)
 		testcluster.Wait(c.t, "only the shard that is being read is left", func() bool { return len(c.catalog().Groups) <= 2+1+1 })
 	}}
-	info, err := c.Any().Client().Backup(c.ctx, to, client.BackupOptions{AllGroups: true, BytesPerSecondMax: 1 << 30})
+	info, err := c.Any().Client().Backup(c.ctx, to, client.BackupOptions{BytesPerSecondMax: 1 << 30})
 	require.NoError(t, err)
 	require.Equal(t, []string{"doomed"}, info.Deleted)
 	file := filepath.Join(t.TempDir(), "backup")

@@ -109,10 +109,9 @@ func (w *world) backUp() {
 		return
 	}
 	file, began := w.newBackupFile(), w.Elapsed()
-	o := client.BackupOptions{AllGroups: w.groups > 1 || w.oneIn(2)} // Shards must be included even if AllGroups is false.
 	w.require(w.eventually(func() error {
 		return w.program("Client.BackupFile", func(ctx context.Context, k *connection) error {
-			_, err := k.root.BackupFile(ctx, file, o)
+			_, err := k.root.BackupFile(ctx, file, client.BackupOptions{})
 			return err
 		})
 	}), ruleProgress, "Client.BackupFile")
