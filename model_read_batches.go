@@ -116,6 +116,7 @@ func (m *modelMachine[S, C, R]) sendBatch(ctx context.Context, node *Node, batch
 	m.batches.mu.Unlock()
 
 	query := &localRead[S]{read: func(state S) error { return m.runBatch(node, batch, state) }}
+	query.isBesideShards = node.runsAsShard(m.model)
 	m.model.reads.add(query)
 	err := node.node.QueryOnce(ctx, query.key[:]) // The calls retry by themselves, so that their errors name the refusal.
 	m.model.reads.end(query)

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	mathrand "math/rand/v2"
 	"sync"
-	"sync/atomic"
 
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/statemachine"
@@ -29,8 +28,8 @@ func NotYet(topics ...string) error { return statemachine.NotYet(topics...) }
 // The function never runs after Read has returned. If ctx is done while the function is running, Read waits for it.
 // The error matches ErrBehind if this node's state machine is stuck or quarantined, or if its disk is full.
 //
-// Read sees only Options.Machine, never a shard, and logs one warning if the model also runs as a shard. To read a
-// shard, use NewQuery.
+// Read sees only group 1, which Options.Machine runs. To read a shard, use NewQuery. If the node also runs the model as a
+// shard, and group 1 has executed no command, Read fails with an error that matches client.ErrQuery.
 func (m *Model[S, C, R]) Read(ctx context.Context, node *Node, read func(state S), consistency ...Consistency) error {
 	// A machine that wraps the model's must see a query for each call, so its calls form no batches.
 	machine, isUnwrapped := node.machine.(*modelMachine[S, C, R])
@@ -42,7 +41,7 @@ func (m *Model[S, C, R]) Read(ctx context.Context, node *Node, read func(state S
 			return err
 		}
 	}
-	return m.reads.run(ctx, node, consistency, func(state S) error {
+	return m.reads.run(ctx, node, node.runsAsShard(m), consistency, func(state S) error {
 		read(state)
 		return nil
 	})
@@ -53,7 +52,7 @@ func (m *Model[S, C, R]) Read(ctx context.Context, node *Node, read func(state S
 // commands may go unnoticed, so wait for something that lasts, such as a version number above one that you have seen.
 func (m *Model[S, C, R]) Wait(ctx context.Context, node *Node, ready func(state S) bool, topics ...string) error {
 	notYet := NotYet(topics...)
-	return m.reads.run(ctx, node, nil, func(state S) error {
+	return m.reads.run(ctx, node, node.runsAsShard(m), nil, func(state S) error {
 		if ready(state) {
 			return nil
 		}
@@ -67,9 +66,6 @@ type localReads[S any] struct {
 	mu      sync.Mutex // guards the next two fields, which the first call sets
 	pending map[readKey]*localRead[S]
 	random  *mathrand.ChaCha8 // cryptographically strong, and much cheaper than the system's generator
-
-	sharded atomic.Bool // the model also runs as a shard, which these calls do not reach
-	warning sync.Once
 }
 
 // A readKey is localReadMark, followed by random bytes.
@@ -83,15 +79,12 @@ type localRead[S any] struct {
 	key  readKey
 	mu   sync.Mutex    // held while read runs, because it may write to the caller's variables
 	read func(S) error // the callback; nil once it has succeeded, or Read or Wait has returned
+
+	isBesideShards bool // the node also runs the model as a shard, which the call does not reach
 }
 
-func (l *localReads[S]) run(ctx context.Context, node *Node, consistency []Consistency, read func(S) error) error {
-	if l.sharded.Load() {
-		l.warning.Do(func() {
-			node.logger.Warn("Model.Read and Model.Wait see only group 1, not this model's shards: to read a shard, use NewQuery")
-		})
-	}
-	r := &localRead[S]{read: read}
+func (l *localReads[S]) run(ctx context.Context, node *Node, isBesideShards bool, consistency []Consistency, read func(S) error) error {
+	r := &localRead[S]{read: read, isBesideShards: isBesideShards}
 	l.add(r)
 	defer l.end(r)
 	if _, err := node.Query(ctx, r.key[:], consistency...); err != nil {
@@ -137,7 +130,8 @@ func (l *localReads[S]) remove(r *localRead[S]) {
 var errOtherModel = fmt.Errorf("%w: the node does not run this Model: call the Model whose New has made the node's state machine", wire.ErrQuery)
 
 // answer runs the Read or Wait callback whose key is query. local is false if the query does not come from Read or Wait.
-func (l *localReads[S]) answer(query []byte, state S) (local bool, err error) {
+// requireUsed may refuse a call that would miss shards.
+func (l *localReads[S]) answer(query []byte, state S, requireUsed func() error) (local bool, err error) {
 	if len(query) != len(readKey{}) || string(query[:len(localReadMark)]) != localReadMark {
 		return false, nil
 	}
@@ -146,6 +140,11 @@ func (l *localReads[S]) answer(query []byte, state S) (local bool, err error) {
 	l.mu.Unlock()
 	if r == nil { // Read or Wait has already returned, or was called on another Model.
 		return true, nil
+	}
+	if r.isBesideShards {
+		if err := requireUsed(); err != nil {
+			return true, err
+		}
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -18,7 +18,7 @@ func TestLateQueryOfAFinishedReadRunsNoOtherCallback(t *testing.T) {
 		reads.add(r)
 		keys = append(keys, r.key)
 		for state, key := range keys {
-			local, err := reads.answer(key[:], state)
+			local, err := reads.answer(key[:], state, nil)
 			require.NoError(t, err)
 			require.True(t, local)
 		}

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"log/slog"
+	"sync"
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/feed"
@@ -22,9 +22,9 @@ import (
 // Restore with a snapshot of the empty state, taken before the first command. If that is not possible, the node stops,
 // and replaces the store at its next start.
 type Node struct {
-	node    *node.Node
-	logger  *slog.Logger
-	machine StateMachine // Options.Machine
+	node        *node.Node
+	machine     StateMachine // Options.Machine
+	shardModels sync.Map     // its keys are the models that have run as a shard on this node
 }
 
 // newNode checks the options that only this package understands, and then calls start.
@@ -33,12 +33,14 @@ func newNode(o Options, start func(launch.Options) (*node.Node, error)) (*Node, 
 		return nil, fmt.Errorf("oarlock: Options.Machine is from Model.NewWith: %w, so other servers would not get its data: "+
 			"pass it to BackupMachine, and call Restore with that file and a machine from Model.New", statemachine.ErrFilled)
 	}
-	l := o.forLaunch()
-	started, err := start(l)
+	n := &Node{machine: o.Machine}
+	o.Kinds = n.notingModels(o.Kinds)
+	started, err := start(o.forLaunch())
 	if err != nil {
 		return nil, withGroupAdvice(err)
 	}
-	return &Node{node: started, logger: l.Node.Logger, machine: o.Machine}, nil
+	n.node = started
+	return n, nil
 }
 
 // withGroupAdvice appends a hint about which options to set if err matches ErrSeveralGroups.

@@ -111,7 +111,7 @@ func (o Options) forLaunch() launch.Options {
 		SettingsFile: o.SettingsFile,
 		Node: node.Options{
 			Machine: o.Machine, Logger: cmp.Or(o.Logger, slog.Default()), DefaultGroupOnly: o.DefaultGroupOnly, OpenGroups: o.groupOpener(),
-			Kinds: markingModels(o.Kinds), Witness: o.Witness,
+			Kinds: o.Kinds, Witness: o.Witness,
 		},
 	}
 }

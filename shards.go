@@ -47,20 +47,25 @@ func (n *Node) Drain(ctx context.Context, id ServerID) error {
 	return n.node.Client().Drain(ctx, id, client.DrainOptions{})
 }
 
-// markingModels returns kinds that also mark a Model when it first runs as a shard, so that Model.Read can warn.
-func markingModels(kinds map[string]Kind) map[string]Kind {
-	marking := maps.Clone(kinds)
+// notingModels returns kinds that also record each Model that runs as a shard, so that Model.Read can refuse to miss it.
+func (n *Node) notingModels(kinds map[string]Kind) map[string]Kind {
+	noting := maps.Clone(kinds)
 	for name, kind := range kinds {
 		if create := kind.New; create != nil {
 			kind.New = func(info GroupInfo) (StateMachine, error) {
 				machine, err := create(info)
-				if model, ok := machine.(interface{ markSharded() }); ok {
-					model.markSharded()
+				if m, ok := machine.(interface{ itsModel() any }); ok {
+					n.shardModels.Store(m.itsModel(), true)
 				}
 				return machine, err
 			}
-			marking[name] = kind
+			noting[name] = kind
 		}
 	}
-	return marking
+	return noting
+}
+
+func (n *Node) runsAsShard(model any) bool {
+	_, found := n.shardModels.Load(model)
+	return found
 }

@@ -4,11 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"log/slog"
-	"os"
-	"path/filepath"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -86,28 +82,6 @@ func TestModelWorksAsAShardThatMoves(t *testing.T) {
 		require.True(t, oarlock.NotApplied(err))
 		require.Contains(t, <-fed, oarlock.ErrNoShards.Error())
 	})
-}
-
-func TestReadWarnsOnceThatItDoesNotSeeShards(t *testing.T) {
-	t.Parallel()
-	log, err := os.Create(filepath.Join(t.TempDir(), "log"))
-	require.NoError(t, err)
-	t.Cleanup(func() { require.NoError(t, log.Close()) })
-	words := wordsModel()
-	c := newShardCluster(t, 1, func(o *oarlock.Options) {
-		o.Machine, o.Logger = words.New(), slog.New(slog.NewTextHandler(log, nil))
-		o.Kinds["words"] = oarlock.Kind{New: func(oarlock.GroupInfo) (oarlock.StateMachine, error) { return words.New(), nil }}
-	})
-	warningsAfterRead := func() int {
-		require.NoError(t, words.Read(c.ctx, c.Any(), func(map[string]int) {}))
-		text, err := os.ReadFile(log.Name())
-		require.NoError(t, err)
-		return strings.Count(string(text), "see only group 1")
-	}
-	require.Zero(t, warningsAfterRead())
-	c.create("words", 1)
-	require.Equal(t, 1, warningsAfterRead())
-	require.Equal(t, 1, warningsAfterRead())
 }
 
 // upgradedKinds gives the first three replicas the old program, and all later ones the new.
