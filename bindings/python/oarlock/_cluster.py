@@ -22,9 +22,9 @@ from ._machine import Machine, StateMachine, declaration, make_machine, pull_fla
 from ._members import Member
 from ._operate import Difference
 from ._replica import Replica
+from ._report import CheckFailed
 from ._server import Server
 from ._status import ReadFrom, Status
-from ._warnings import show_warning
 from ._worker import MAIN_WORK, SNAPSHOT_WORK, Worker
 
 log = logging.getLogger("oarlock")
@@ -249,7 +249,7 @@ class Cluster(Generic[Machine]):
 
     If a state machine raises an exception, its replica stops, as in production. ``failures()`` returns these
     exceptions. If the test neither calls ``failures()`` nor receives the failure from another method, leaving the
-    ``with`` block raises the first exception. Closing the cluster gives a RuntimeWarning if its replicas differ.
+    ``with`` block raises the first exception. Closing the cluster raises CheckFailed if its replicas differ.
     """
 
     def __init__(
@@ -426,14 +426,18 @@ class Cluster(Generic[Machine]):
         return error
 
     def close(self) -> None:
-        """Closes all servers and clients. If one hangs, ``close`` raises an error that names it; you may retry."""
+        """Closes all servers and clients. If one hangs, ``close`` raises an error that names it; you may retry.
+        Raises CheckFailed if the replicas differ."""
+        self._close(compares=True)
+
+    def _close(self, compares: bool) -> None:
         running = {server: run.machine for server, run in list(self._core.runs.items()) if not run.handle.closed}
         try:
-            differences = self._differences() if len(running) > max(1, self._servers // 2) else ()
+            differences = self._differences() if compares and len(running) > max(1, self._servers // 2) else ()
         finally:
             self._core.close()
-        for difference in differences:
-            show_warning(_describe(difference, running))
+        if differences:
+            raise CheckFailed("; ".join(_describe(difference, running) for difference in differences))
 
     def _differences(self) -> Sequence[Difference]:
         if self._core.comparing or self._core.failures:
@@ -449,12 +453,12 @@ class Cluster(Generic[Machine]):
         try:
             self.start()
         except BaseException:
-            self.close()
+            self._close(compares=False)
             raise
         return self
 
     def __exit__(self, kind: Any, *_: object) -> None:
-        self.close()
+        self._close(compares=kind is None)
         if kind is None and not self._core.failure_reported and self._core.failures:
             raise self._core.failures[0]
 

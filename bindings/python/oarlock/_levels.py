@@ -40,6 +40,9 @@ class LevelRules:
         # item that cannot be sent.
         self.has_simple_collections = level < 2
 
+        # A call finds the decimal context, and the other context variables, as earlier calls have left them.
+        self.keeps_context = level < 3
+
 
 RULES = tuple(LevelRules(level) for level in range(LEVEL_MAX + 1))
 NEWEST = RULES[LEVEL_MAX]

@@ -5,10 +5,14 @@ from __future__ import annotations
 import copy
 import dataclasses
 import io
+import json
 import random
+import re
 import threading
 
 import oarlock
+from oarlock._classes._refusals import Refusals
+from oarlock._classes._replicated import get_model
 from oarlock._locks import Mutex
 from oarlock._msgpack import unpack
 from oarlock._simulated_calls import call_generator
@@ -35,8 +39,21 @@ def start(replica, items, level=2, source=None):
     return replica
 
 
+def marked(kind):
+    """Gives a class the mark that its refusal names, if it is refused. Returns the reasons."""
+    try:
+        oarlock.Replica(kind)
+    except TypeError as error:
+        *reasons, advice = str(error).split(".\n")
+        if (mark := re.search(r"unchecked=(\[.*\])", advice)) is None:
+            raise
+        get_model(kind).refusals = Refusals(kind, json.loads(mark[1]))
+        return reasons
+    return []
+
+
 class OneReplica(oarlock.Client):
-    """``rules`` is "finalized", "level 1" or "legacy". A waiting query runs again only after one of its topics was
+    """``rules`` is "level 3", "finalized", "level 1" or "legacy". A waiting query runs again only after one of its topics was
     marked, so a missing mark blocks it."""
 
     def __init__(self, kind, rules="finalized", answer_bytes_max=1 << 21):
@@ -48,7 +65,7 @@ class OneReplica(oarlock.Client):
 
     def _new_replica(self):
         replica = oarlock.Replica(self.kind)
-        return start(replica, replica.schema(), {"finalized": 2, "level 1": 1}.get(self.rules, 0))
+        return start(replica, replica.schema(), {"level 3": 3, "finalized": 2, "level 1": 1}.get(self.rules, 0))
 
     def snapshot(self):
         return snapshot_of(self.replica)
@@ -126,5 +143,5 @@ def generated_values(kind):
 def upgraded(client, kind):
     """Makes a OneReplica run another program under the same active schema, and connects to it."""
     items, client.kind = client.replica.schema(), kind
-    client.replica = start(oarlock.Replica(kind), items, source=client.replica)
+    client.replica = start(oarlock.Replica(kind), items, 3 if client.rules == "level 3" else 2, client.replica)
     return client.connect()

@@ -322,5 +322,5 @@ def test_an_atomic_part_needs_an_atomic_class() -> None:
 
 
 def test_the_search_for_clocks_follows_an_atomic_command() -> None:
-    with pytest.warns(RuntimeWarning, match="Clock.set calls time"):
+    with pytest.raises(TypeError, match="Clock.set calls time"):
         oarlock.Replica(Clock)

@@ -373,9 +373,8 @@ def test_simulation_reports_a_broken_invariant_as_calls():
         simulate_calls(Counter, lambda counter, rng: None, clusters=0)
 
 
-@pytest.mark.filterwarnings("ignore:the command Clocked.now calls")
 def test_simulation_finds_a_clock_and_an_upgrade_that_changes_results():
-    @oarlock.replicated
+    @oarlock.replicated(unchecked=["now"])
     @dataclass
     class Clocked(Counter):
         @oarlock.command

@@ -1,23 +1,54 @@
-"""A query gets a warning if it changes a field, and the advice in that warning works."""
+"""A query is refused if it changes a field, and the advice in that refusal works."""
 
 from __future__ import annotations
 
+import random
 import runpy
-import warnings
 
 import pytest
-from one_replica import OneReplica, upgraded
+from conftest import SEED
+from one_replica import OneReplica, marked, upgraded
 
 PROGRAM = """
-import copy, oarlock
+import copy, heapq, oarlock
+from oarlock.collections import Queue
 
-@oarlock.replicated(strict=True, {options})
+class Book:
+    def __init__(self):
+        self.pages: list[int] = [2, 1]
+        self.notes = [2, 1]
+
+    def content(self):
+        return self.pages
+
+def same(value):
+    return value
+
+def shorten(items):
+    items.pop()
+
+@oarlock.replicated(local=["Book.notes", "{local}"], {options})
 class Shelf:
     def __init__(self):
         self.titles: list[str] = ["b", "a"]
         self.{cache}: dict[str, int] = {{}}
         self.__reads = 0
         self.loans, self.queue = {{}}, []
+        self.rows: dict[str, list[int]] = {{"a": [2, 1]}}
+        self.books: list[Book] = [Book()]
+        self.loose, self.memo, self.jobs = {{"a": [[2, 1]]}}, [2, 1], Queue()
+
+    @property
+    def top(self):
+        return self.titles
+
+    def first_row(self):
+        return self.rows["a"]
+
+    def cut(self, items, really=True):
+        if not really:
+            return
+        items.clear()
 
     @property
     def counted(self):
@@ -35,9 +66,9 @@ class Shelf:
 
 @pytest.fixture
 def load(tmp_path):
-    def shelf(statement, options="", cache="found"):
+    def shelf(statement, options="", cache="found", local="memo"):
         path = tmp_path / f"{cache}.py"
-        path.write_text(PROGRAM.format(statement=statement, options=options, cache=cache))
+        path.write_text(PROGRAM.format(statement=statement, options=options, cache=cache, local=local))
         return runpy.run_path(str(path))["Shelf"]
 
     return shelf
@@ -62,22 +93,53 @@ def changes_state(client):
         ("del self.titles[0]", "titles"),
         ("self.counted", "_Shelf__reads"),
         ("self.find('c')", None),
+        ("self.find('c', create=True)", "titles"),
+        ("self.jobs.put(1)", "jobs"),
+        ("self.jobs.qsize()", None),
+        ("setattr(self.books[0], 'pages', [])", "books"),
+        ("reads = self.__reads; reads += 1", None),
         ("self.titles[:].sort()", None),
         ("copy.deepcopy(self).counted", None),
         ("found = {}; found[self.titles[0]] = 1", None),
     ],
 )
-def test_a_query_gets_a_warning_if_it_changes_a_field(load, statement, field):
-    with warnings.catch_warnings(record=True) as caught:
-        client = OneReplica(load(statement))
-    assert changes_state(client) == bool(field)
-    assert [f"Shelf.look changes the field {field} " in str(warning.message) for warning in caught] == [True] * bool(field)
+def test_a_query_is_refused_if_it_changes_a_field(load, statement, field):
+    kind = load(statement)
+    reasons = marked(kind)
+    assert changes_state(OneReplica(kind)) == bool(field)
+    assert [f"Shelf.look changes the field {field} " in text for text in reasons] == [True] * bool(field)
+
+
+# Each binds x to a list, and says whether the state holds that list.
+ROUTES = {
+    "x = self.titles": True, "x = self.rows['a']": True, "x = self.rows.get('a', [])": True, "x = self.loose['a'][0]": True,
+    "x = self.books[0].pages": True, "x = self.first_row()": True, "x = self.top": True, "x = same(self.titles)": True,
+    "x = dict(self.rows)['a']": True, "x = sorted(self.rows.values())[0]": True, "x = self.books[:1][0].pages": True,
+    "x, y = self.titles, []": True, "x = next(row for row in self.rows.values())": True, "x = self.titles or []": True,
+    "for _, x in self.rows.items(): pass": True, "for x, y in zip(self.rows.values(), [[]]): pass": True,
+    "for _, book in enumerate(self.books): x = book.pages": True, "x = self.books[0].content()": True,
+    "x = list(self.titles)": False, "x = self.titles[:]": False, "x = self.titles.copy()": False, "x = self.titles + []": False,
+    "x = copy.copy(self.titles)": False, "x = copy.deepcopy(self.rows)['a']": False, "x = [t for t in self.titles]": False,
+    "x = self.titles; x = sorted(x, reverse=True)": False, "y, x = self.titles, [2, 1]": False, "x = same([2, 1])": False,
+    "x = {'all': self.titles, 'new': [2, 1]}['new']": False, "for y, x in zip(self.rows.values(), [[2, 1]]): pass": False,
+    "x = Book().pages": False, "x = self.memo": False, "x = self.books[0].notes": False,
+}  # fmt: skip
+WRITES = ["x.sort()", "x.reverse()", "x[0] = x[1]", "del x[0]", "x += [x[0]]", "heapq.heappop(x)", "shorten(x)", "shorten(items=x)", "self.cut(x)"]
+READS = ["sorted(x)", "x = x + x", "x.count(1)", "n = len(x); n += 1", "shorten(x[:])", "self.cut(x, really=False)"]
+
+
+@pytest.mark.seeded
+@pytest.mark.parametrize("route", ROUTES)
+def test_a_write_through_other_names_is_refused_if_it_reaches_the_state(load, route):
+    rng = random.Random(f"{SEED} {route}")
+    for number, use in enumerate([*rng.sample(WRITES, 2), rng.choice(READS)]):
+        kind = load(f"{route}\n        {use}", cache=f"cache{number}")
+        assert bool(marked(kind)) == changes_state(OneReplica(kind)) == (ROUTES[route] and use in WRITES), use
 
 
 def test_a_cache_can_become_local(load):
-    with pytest.warns(RuntimeWarning, match="give the cache a new name"):
-        client = OneReplica(load("self.found['a'] = 1"))
-    corrected = load("self.seen['a'] = 1", "local=['seen'], dropped=['found']", "seen")
-    with warnings.catch_warnings(record=True) as caught, upgraded(client, corrected):
+    kind = load("self.found['a'] = 1")
+    assert "give the cache a new name" in marked(kind)[0]
+    client = OneReplica(kind)
+    with upgraded(client, load("self.seen['a'] = 1", "dropped=['found']", "seen", local="seen")):
         assert not changes_state(client)
-    assert not caught

@@ -132,17 +132,16 @@ def test_the_refusal_of_a_time_zone_names_one_that_works():
 
 
 @pytest.mark.parametrize("mark", [oarlock.command, oarlock.query])
-def test_an_async_method_gives_a_warning_in_its_own_file(mark):
-    with pytest.warns(RuntimeWarning, match="Eager.fetch is async") as warned:
+def test_an_async_method_is_refused_unless_it_is_marked(mark):
+    @dataclass
+    class Eager:
+        @mark
+        async def fetch(self) -> None:
+            pass
 
-        @oarlock.replicated
-        @dataclass
-        class Eager:
-            @mark
-            async def fetch(self) -> None:
-                pass
-
-    assert [warning.filename for warning in warned] == [__file__]
+    with pytest.raises(TypeError, match=r'(?s)Eager.fetch is async.*unchecked=\["fetch"\]'):
+        oarlock.replicated(Eager)
+    oarlock.Replica(oarlock.replicated(unchecked=["fetch"])(Eager))
 
 
 def test_get_takes_nothing_while_a_subclass_reports_no_items():

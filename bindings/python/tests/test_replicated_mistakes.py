@@ -1,4 +1,4 @@
-"""A program gets a warning exactly if running it shows the mistake."""
+"""A program is refused exactly if running it shows the mistake."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ import warnings
 import pytest
 import test_replicated_outside
 from conftest import SEED
-from one_replica import OneReplica
-from test_replicated_outside import require_warning_if_lost
+from one_replica import OneReplica, marked
+from test_replicated_outside import require_refusal_if_lost
 
 import oarlock
 
@@ -48,11 +48,11 @@ class Desk:
 
 def serve(module):
     with warnings.catch_warnings(record=True) as caught:  # The filter for errors stays.
-        client = OneReplica(module.Desk)
-    return client, [str(warning.message) for warning in caught]
+        reasons = marked(module.Desk)
+    return OneReplica(module.Desk), [*reasons, *(str(warning.message) for warning in caught)]
 
 
-def require_warning_if_random(load, source, argument="1"):
+def require_refusal_if_random(load, source, argument="1"):
     """Returns whether the command has drawn a random number."""
     module = load(source)
     client, texts = serve(module)
@@ -98,7 +98,7 @@ ROUTES = [
 
 @pytest.mark.seeded
 @pytest.mark.parametrize("planted", MEMBERS)
-def test_implicit_code_gets_a_warning_if_a_command_runs_its_random_call(load, planted):
+def test_implicit_code_is_refused_if_a_command_runs_its_random_call(load, planted):
     rng = random.Random(f"{SEED} {planted}")
 
     def define(name, is_faulty):
@@ -110,7 +110,7 @@ def test_implicit_code_gets_a_warning_if_a_command_runs_its_random_call(load, pl
     for use in [*MEMBERS[planted], *rng.sample([*itertools.chain(*MEMBERS.values()), *HARMLESS], 2)]:
         route, classes = rng.choice(ROUTES), define("Item", True) + define("Other", False) + f"def helper(x):\n    {use}"
         source = desk(classes, fields, f"{route}\n        {rng.choice([use, 'helper(x)', 'helper(x=x)'])}", parameter="n: Item", members=members)
-        assert require_warning_if_random(load, source, "Item()") == (use in MEMBERS[planted] and "other" not in route)
+        assert require_refusal_if_random(load, source, "Item()") == (use in MEMBERS[planted] and "other" not in route)
 
 
 CREATED = """
@@ -181,9 +181,9 @@ STEADY = [
 
 
 @pytest.mark.parametrize("step", RANDOM + STEADY)
-def test_a_default_a_validator_or_an_override_gets_a_warning_if_it_runs(load, step):
+def test_a_default_a_validator_or_an_override_is_refused_if_it_runs(load, step):
     fields = "self.draft = Draft(); self.checked = Checked(); self.rule = Rule(); self.lates: collections.defaultdict[int, Late] = collections.defaultdict(Late)"
-    assert require_warning_if_random(load, desk(CREATED, fields, step, parameter="n: Note"), "Note(key=1)") == (step in RANDOM)
+    assert require_refusal_if_random(load, desk(CREATED, fields, step, parameter="n: Note"), "Note(key=1)") == (step in RANDOM)
 
 
 @pytest.mark.parametrize("create", ["Note(**{})", "Note.model_validate({})", "Slip(**{})", "note(**{})"])
@@ -196,16 +196,16 @@ def test_a_default_a_validator_or_an_override_gets_a_warning_if_it_runs(load, st
         ("pass", "Slip('', key=1).__dict__"),
     ],
 )  # fmt: skip
-def test_an_unpacked_dict_gets_a_warning_unless_the_command_adds_the_random_field(load, create, before, data):
+def test_an_unpacked_dict_is_refused_unless_the_command_adds_the_random_field(load, create, before, data):
     classes = f"{CREATED}@dataclass\nclass Slip:\n    title: str\n    key: float = field(default_factory=random.random)"
     source = desk(classes, step=f"{before}; {create.format(data)}", parameter="n: dict[str, str]")
-    assert require_warning_if_random(load, source, "{'title': 'a'}") == ("key" not in before + data)
+    assert require_refusal_if_random(load, source, "{'title': 'a'}") == ("key" not in before + data)
 
 
 @pytest.mark.parametrize(("default", "argument"), [("None", "None"), ("oarlock.from_caller(random.random)", "1")])
-def test_a_fallback_in_a_command_gets_a_warning_if_a_caller_can_omit_the_value(load, default, argument):
+def test_a_fallback_in_a_command_is_refused_if_a_caller_can_omit_the_value(load, default, argument):
     source = desk("", result="random.random() if n is None else n", parameter=f"n: Optional[float] = {default}")
-    require_warning_if_random(load, source, argument)
+    require_refusal_if_random(load, source, argument)
 
 
 @pytest.mark.parametrize(
@@ -215,7 +215,7 @@ def test_a_fallback_in_a_command_gets_a_warning_if_a_caller_can_omit_the_value(l
         ("now = random.random(); self.at = now", False), ("object.__setattr__(self, 'at', random.random())", False),
     ],
 )  # fmt: skip
-def test_the_constructor_of_an_argument_gets_a_warning_if_servers_then_differ(load, statement, differs):
+def test_the_constructor_of_an_argument_is_refused_if_servers_then_differ(load, statement, differs):
     classes = f"@dataclass\nclass Slip:\n    at: float = field(default_factory=random.random)\n    def __post_init__(self): {statement}"
     module = load(desk(classes, result="vars(n[0])", parameter="n: list[Slip]"))
     client, texts = serve(module)
@@ -225,7 +225,8 @@ def test_the_constructor_of_an_argument_gets_a_warning_if_servers_then_differ(lo
     assert ["Slip.__post_init__" in text for text in texts] == [True] * differs
 
 
-def test_a_property_that_is_only_logged_gets_no_warning(load):
+def test_a_value_that_is_only_logged_is_not_refused(load):
+    assert not serve(load(desk("import time", step="logging.info('at %s', time.time())")))[1]
     assert not serve(load(desk("", step="logging.info(f'{self.age}')", members="age = property(lambda self: random.random())")))[1]
 
 
@@ -239,16 +240,16 @@ def test_a_property_that_is_only_logged_gets_no_warning(load):
         ("(LOW if n >= 0 else self.tiers[0]) is LOW", None),
     ],
 )  # fmt: skip
-def test_a_constant_gets_a_warning_if_its_copy_compares_differently(load, has_eq, result, name):
+def test_a_constant_is_refused_if_its_copy_compares_differently(load, has_eq, result, name):
     classes = f"@dataclass(frozen=True, eq={has_eq})\nclass Tier:\n    rank: int\n    is_low = property(lambda self: self == LOW)\nLOW = Tier(1)\nFEES = {{LOW: 1}}"
     source = desk(classes, "self.tiers: list[Tier] = []", "self.tiers.append(LOW)", result)
-    require_warning_if_lost(load, source, None if has_eq and " is " not in result else name)
+    require_refusal_if_lost(load, source, None if has_eq and " is " not in result else name)
 
 
-def test_a_constant_that_a_restore_puts_back_gets_no_warning(load):
+def test_a_constant_that_a_restore_puts_back_is_not_refused(load):
     members = "@oarlock.after_restore\n    def intern(self): self.tiers[:] = [LOW for _ in self.tiers]"
     source = desk("class Tier: rank: int = 0\nLOW = Tier()", "self.tiers: list[Tier] = []", "self.tiers.append(LOW)", "self.tiers[0] is LOW", members=members)
-    require_warning_if_lost(load, source, None)
+    require_refusal_if_lost(load, source, None)
 
 
 @pytest.mark.parametrize(("has_eq", "hint"), [(False, ""), (False, ": list[Tier]"), (True, "")])
@@ -261,7 +262,7 @@ def test_a_constant_that_a_restore_puts_back_gets_no_warning(load):
         "self.tiers.insert(0, n); r = self.tiers.index(n)", "n = self.fees.setdefault(n.rank, n); r = n in self.tiers",
     ],
 )  # fmt: skip
-def test_an_argument_gets_a_warning_if_its_copy_compares_differently(load, has_eq, hint, statement):
+def test_an_argument_is_refused_if_its_copy_compares_differently(load, has_eq, hint, statement):
     classes = f"@dataclass(frozen=True, eq={has_eq})\nclass Tier:\n    rank: int"
     members = "def has(self, tier): return tier in self.tiers\n    def get(self, tier): return tier.rank"
     module = load(desk(classes, f"self.tiers{hint} = []; self.fees = {{}}", f"{statement}; self.tiers.append(n)", "r", "n: Tier", members=members))
@@ -273,7 +274,7 @@ def test_an_argument_gets_a_warning_if_its_copy_compares_differently(load, has_e
 
 
 @pytest.mark.parametrize(("mark", "result", "count"), [("command", "self", 1), ("command", "self.count", 0), ("query", "self", 0)])
-def test_a_command_gets_a_warning_if_it_invites_chained_calls(load, mark, result, count):
+def test_a_command_is_refused_if_it_invites_chained_calls(load, mark, result, count):
     members = f"@oarlock.{mark}\n    def enrol(self): return {result}\n    def helper(self): return self"
     _, texts = serve(load(desk("", step="self.helper()", members=members)))
     assert ["Desk.enrol returns self" in text for text in texts] == [True] * count
@@ -293,7 +294,7 @@ DESKS = {
 @pytest.mark.parametrize("bell", BELLS)
 @pytest.mark.parametrize("outer", DESKS)
 @pytest.mark.parametrize(("hooks", "mark"), [("[self.wire]", ""), ("[1]", ""), ("[]", ""), ("[self.wire]", "@oarlock.after_restore")])
-def test_a_local_that_another_constructor_fills_gets_a_warning_if_a_restore_empties_it(load, bell, outer, hooks, mark):
+def test_a_local_that_another_constructor_fills_is_refused_if_a_restore_empties_it(load, bell, outer, hooks, mark):
     source = f"""{HEAD}
 {BELLS[bell]}
     def attach(self, hooks): self._hooks[:] = hooks
@@ -305,12 +306,12 @@ def test_a_local_that_another_constructor_fills_gets_a_warning_if_a_restore_empt
     def step(self, n: int) -> int: self.bell.rings += 1; return len(self.bell._hooks)
 """
     survives = hooks == "[]" or mark or bell == outer == "dataclass"
-    require_warning_if_lost(load, source, None if survives else "Bell._hooks")
+    require_refusal_if_lost(load, source, None if survives else "Bell._hooks")
 
 
-def test_a_cache_that_the_constructor_warms_gets_no_warning(load):
+def test_a_cache_that_the_constructor_warms_is_not_refused(load):
     classes = "class Table:\n    def __init__(self): self.memo = {}\n    def at(self, n):\n        if n not in self.memo: self.memo[n] = -n\n        return self.memo[n]"
-    require_warning_if_lost(load, desk(classes, "self.table = Table(); self.table.at(0)", result="self.table.at(n)", options="local=['Table.memo']"), None)
+    require_refusal_if_lost(load, desk(classes, "self.table = Table(); self.table.at(0)", result="self.table.at(n)", options="local=['Table.memo']"), None)
 
 
 SUMS = ["sum(self.parts)", "sum(part for part in self.parts)", "total(self.parts)"]
@@ -394,7 +395,7 @@ def raises(run, text):
 @pytest.mark.parametrize("base", ["class Event:", "@dataclass\nclass Event:", "class Event(pydantic.BaseModel):"])
 @pytest.mark.parametrize("created", ["Event", "Opened"])
 @pytest.mark.parametrize("hint", ["Event", "Union[Event, Opened]"])
-def test_a_subclass_gets_a_warning_if_a_result_cannot_hold_it(load, base, created, hint):
+def test_a_subclass_is_refused_if_a_result_cannot_hold_it(load, base, created, hint):
     members = f"@oarlock.query\n    def get(self) -> list[{hint}]: return self.events"
     classes = f"{base} at: int = 0\nclass Opened(Event): pass"
     client, texts = serve(load(desk(classes, f"self.events: list[{hint}] = []", f"self.events.append({created}())", members=members)))
@@ -403,14 +404,38 @@ def test_a_subclass_gets_a_warning_if_a_result_cannot_hold_it(load, base, create
         assert raises(proxy.get, "Opened") == (created == "Opened" and hint == "Event") == bool(texts)
 
 
+def test_a_migration_is_searched_like_a_command(load):
+    members = "@oarlock.migration(to=2)\n    def draw(self): self.count = int(random.random())"
+    (text,) = serve(load(desk("", options="version=2", members=members)))[1]
+    assert text.startswith("the migration Desk.draw calls Random.random()")
+
+
+def test_the_mark_passes_only_what_it_lists_and_changes_no_schema(load):
+    def desk_with(unchecked):
+        members = "@oarlock.command\n    def toss(self): return random.random()"
+        return load(desk("", result="random.random()", options=f"unchecked={unchecked}", members=members)).Desk
+
+    with pytest.raises(TypeError, match=r'(?s)Desk.step calls.*Desk.toss calls.*unchecked=\["step", "toss"\]'):
+        oarlock.Replica(desk_with([]))
+    with pytest.raises(TypeError, match=r'(?s)^the command Desk.toss calls.*unchecked=\["Desk.step", "toss"\]'):
+        oarlock.Replica(desk_with(["Desk.step"]))
+    assert oarlock.Replica(desk_with(["Desk.step", "toss"])).schema() == desk_with([]).__oarlock_model__.items
+
+
+def test_the_mark_of_a_part_counts_for_the_outer_class(load):
+    classes = "@oarlock.replicated(unchecked=['toss'])\n@dataclass\nclass Coin:\n    @oarlock.command\n    def toss(self): random.random()"
+    module = load(f"{HEAD}{classes}\n@oarlock.replicated\n@dataclass\nclass Desk:\n    coin: Coin = oarlock.part(Coin)")
+    assert not marked(module.Desk)
+
+
 def test_a_failing_search_refuses_nothing(load, monkeypatch, caplog):
     monkeypatch.setattr(oarlock._classes._search, "operands", None)
     assert serve(load(desk("")))[1] == []
-    assert "cannot compare" in caplog.text
+    assert "cannot search" in caplog.text
     caplog.clear()
 
 
 def test_the_search_follows_a_property_through_a_field_without_annotation(load):
     classes = "class Item:\n    def __init__(self, n): self.n = n\n    @property\n    def luck(self): return random.random()"
     source = desk(classes, "self.items = []", "self.items.append(n); self.items[0].luck", parameter="n: Item")
-    assert require_warning_if_random(load, source, "Item(1)")
+    assert require_refusal_if_random(load, source, "Item(1)")

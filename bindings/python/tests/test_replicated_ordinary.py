@@ -11,7 +11,6 @@ import logging
 import sys
 import threading
 import types
-import warnings
 from collections import defaultdict, deque
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -19,7 +18,7 @@ from decimal import Decimal
 from typing import Any, ClassVar, Optional, Protocol, Union
 
 import pytest
-from one_replica import OneReplica, generated_values, holder, upgraded
+from one_replica import OneReplica, generated_values, holder, marked, upgraded
 
 import oarlock
 
@@ -282,27 +281,27 @@ def test_an_annotation_can_name_an_enclosing_class_that_its_module_does_not_impo
 
 
 @pytest.mark.parametrize("mark", ["", "@oarlock.after_restore"])
-def test_a_derived_local_is_rebuilt_or_reported(define, mark):
+def test_a_derived_local_is_rebuilt_or_refused(define, mark):
     source = item("x: int", "self.x, self.lock = x, threading.Lock(); self.fill()")
     cls = define(f"{source} {mark}\n def fill(self): self.index = []; self.index.append(self.x)")
-    with warnings.catch_warnings(record=True) as caught:
-        client = OneReplica(holder(list[cls], [], local=["Item.index"]))
-        with client.connect() as remote:
-            copies = remote.put([cls(4)])
-        client.restart()
-    assert ["Item.index" in str(warning.message) for warning in caught] == ([] if mark else [True])
+    kind = holder(list[cls], [], local=["Item.index"])
+    assert ["Item.index" in text for text in marked(kind)] == ([] if mark else [True])
+    client = OneReplica(kind)
+    with client.connect() as remote:
+        copies = remote.put([cls(4)])
+    client.restart()
     assert [getattr(copy, "index", None) for copy in copies + client.replica.state.value] == [[4] if mark else None] * 2
 
 
 @pytest.mark.parametrize("mark", ["", "@oarlock.after_restore"])
-def test_the_logger_of_an_undeclared_subclass_is_rebuilt_or_reported(define, mark):
+def test_the_logger_of_an_undeclared_subclass_is_rebuilt_or_refused(define, mark):
     source = "class Base: pass\nclass Item(Base):\n def __init__(self): self.open()\n"
     cls = define(f"{source} {mark}\n def open(self): self.log = logging.getLogger(type(self).__name__)")
-    with warnings.catch_warnings(record=True) as caught:
-        client = OneReplica(holder(list[cls.__base__], []))
+    kind = holder(list[cls.__base__], [])
+    assert ["Item.log" in text for text in marked(kind)] == ([] if mark else [True])
+    client = OneReplica(kind)
     client.replica.state.value.append(cls())
     client.restart()
-    assert ["Item.log" in str(warning.message) for warning in caught] == ([] if mark else [True])
     assert hasattr(client.replica.state.value[0], "log") == bool(mark)
 
 

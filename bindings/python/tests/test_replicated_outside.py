@@ -1,4 +1,4 @@
-"""A class gets a warning exactly if a restart loses data that it keeps outside its fields."""
+"""A class is refused exactly if a restart loses data that it keeps outside its fields."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 import pydantic
 import pytest
 from conftest import HERE
-from one_replica import OneReplica, upgraded
+from one_replica import OneReplica, marked, upgraded
 
 import oarlock
 import oarlock.testing
@@ -89,7 +89,7 @@ STYLES = {
     "dataclass": {"decorator": "@dataclass", "default": "= field(default_factory=list)", "constructor": "__post_init__(self):"},
 }
 
-# Each has a statement of the constructor, one of the command, the command's result, and the name in any warning.
+# Each has a statement of the constructor, one of the command, the command's result, and the name in any refusal.
 VARIABLES = [
     ("pass", "Desk.count += 1", "Desk.count", "Desk.count"),
     ("pass", "self.__class__.count += 1", "self.count", "Desk.count"),
@@ -138,30 +138,32 @@ def load(monkeypatch):
     return as_module
 
 
-def require_warning_if_lost(load, source, name):
+def require_refusal_if_lost(load, source, name):
     """Compares an ordinary object with a server that loads its program again, and restores a snapshot."""
     plain = load(source).Desk()
-    with warnings.catch_warnings(record=True) as caught:  # The filter for errors stays.
-        client = OneReplica(load(source).Desk)
-        texts = [str(warning.message) for warning in caught]
-        with client.connect() as desk:
-            results = [desk.step(1)]
-        with upgraded(client, load(source).Desk) as desk:
-            results.append(desk.step(2))
+    first = load(source).Desk
+    texts = marked(first)
+    client = OneReplica(first)
+    with client.connect() as desk:
+        results = [desk.step(1)]
+    second = load(source).Desk
+    assert marked(second) == texts
+    with upgraded(client, second) as desk:
+        results.append(desk.step(2))
     assert (results != [plain.step(1), plain.step(2)]) == (name is not None)
     assert [name and name in text for text in texts] == [True] * (name is not None), texts
 
 
 @pytest.mark.parametrize("style", STYLES)
 @pytest.mark.parametrize(("setup", "step", "result", "name"), VARIABLES)
-def test_a_variable_gets_a_warning_if_a_restart_loses_it(load, style, setup, step, result, name):
-    require_warning_if_lost(load, PROGRAM.format(**STYLES[style], setup=setup, step=step, result=result, mark=""), name)
+def test_a_variable_is_refused_if_a_restart_loses_it(load, style, setup, step, result, name):
+    require_refusal_if_lost(load, PROGRAM.format(**STYLES[style], setup=setup, step=step, result=result, mark=""), name)
 
 
 @pytest.mark.parametrize(("style", "mark", "name"), [("plain", "", "Desk.aid"), ("plain", "@oarlock.after_restore", None), ("dataclass", "", None)])
 @pytest.mark.parametrize(("setup", "step", "result"), DERIVED)
-def test_a_derived_local_gets_a_warning_unless_a_restore_rebuilds_it(load, style, mark, name, setup, step, result):
-    require_warning_if_lost(load, PROGRAM.format(**STYLES[style], setup=setup, step=step, result=result, mark=mark), name)
+def test_a_derived_local_is_refused_unless_a_restore_rebuilds_it(load, style, mark, name, setup, step, result):
+    require_refusal_if_lost(load, PROGRAM.format(**STYLES[style], setup=setup, step=step, result=result, mark=mark), name)
 
 
 NESTED = """
@@ -194,7 +196,7 @@ HEADS = {
 @pytest.mark.parametrize("head", HEADS)
 @pytest.mark.parametrize(("mark", "name"), [("", "Tray._view"), ("@oarlock.after_restore", None)])
 def test_every_kind_of_nested_class_can_rebuild_its_locals(load, head, mark, name):
-    require_warning_if_lost(load, NESTED.format(head=HEADS[head], mark=mark), name)
+    require_refusal_if_lost(load, NESTED.format(head=HEADS[head], mark=mark), name)
 
 
 class Leaf(pydantic.BaseModel):
@@ -299,7 +301,7 @@ def example_programs():
         yield "".join(re.findall(r"```python\n(.*?)```", page.read_text(encoding="utf-8"), flags=re.S))
 
 
-def test_the_examples_get_no_warning(load, monkeypatch, caplog):
+def test_the_examples_are_not_refused_and_get_no_warning(load, monkeypatch, caplog):
     monkeypatch.syspath_prepend(HERE.parents[2] / "examples" / "upgrade")
     replicas = []
     with warnings.catch_warnings(record=True) as caught:

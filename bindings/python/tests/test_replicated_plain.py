@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import collections
+import contextlib
 import dataclasses
 import datetime
 import functools
@@ -13,17 +14,16 @@ import secrets
 import threading
 import time
 import uuid
-import warnings
 from decimal import Decimal
 from typing import ClassVar, Optional
 
 import pydantic
 import pytest
 from conftest import TIMEOUT, Counter
-from one_replica import OneReplica, upgraded
+from one_replica import OneReplica, marked, upgraded
 
 import oarlock
-from oarlock.testing import Cluster
+from oarlock.testing import CheckFailed, Cluster
 
 
 class Base:
@@ -188,7 +188,7 @@ def token(depth):
 ONE = uuid.UUID(int=1)
 newest_uuid = getattr(uuid, "uuid7", uuid.uuid4)
 
-# Each has the body of a command, and the start of each warning after the command's name.
+# Each has the body of a command, and the start of each reason after the command's name.
 BODIES = {
     "both factories": (
         lambda self: Order(),
@@ -237,7 +237,7 @@ BODIES = {
 
 
 @pytest.mark.parametrize("name", BODIES)
-def test_the_first_replica_warns_of_values_that_differ_between_servers(name):
+def test_the_replica_is_refused_for_values_that_differ_between_servers(name):
     body, expected = BODIES[name]
 
     @oarlock.replicated
@@ -254,19 +254,17 @@ def test_the_first_replica_warns_of_values_that_differ_between_servers(name):
             return time.time()
 
     Shop.body = body
-    with warnings.catch_warnings(record=True) as caught:  # The filter for errors stays, and must not stop the replica.
-        oarlock.Replica(Shop)
-        oarlock.Replica(Shop)
-    assert len(caught) == len(expected)
-    for warning, text in zip(caught, expected):
-        assert str(warning.message).startswith(f"the command Shop.run {text}") and "oarlock.from_caller(" in str(warning.message)
+    reasons = marked(Shop)
+    assert len(reasons) == len(expected)
+    for reason, text in zip(reasons, expected):
+        assert reason.startswith(f"the command Shop.run {text}") and "oarlock.from_caller(" in reason
 
 
 @pytest.mark.parametrize("step", [0, 1])
 def test_a_closing_cluster_names_the_fields_that_differ(step):
     numbers = itertools.count(1, step)
 
-    @oarlock.replicated
+    @oarlock.replicated(unchecked=["numbers"])
     class Shop:
         def __init__(self) -> None:
             self.count, self.last = 0, 0
@@ -275,12 +273,11 @@ def test_a_closing_cluster_names_the_fields_that_differ(step):
         def run(self) -> None:
             self.count, self.last = self.count + 1, next(numbers)
 
-    with warnings.catch_warnings(record=True) as caught:
+    raising = pytest.raises(CheckFailed, match="^servers 1, 2, 3 of the test cluster differ in Shop.last, first")
+    with raising if step else contextlib.nullcontext():
         with Cluster(lambda: oarlock.Replica(Shop)) as cluster, oarlock.connect(Shop, cluster.client(), timeout=TIMEOUT) as shop:
             shop.run()
-        cluster.close()
-    assert "Shop.run changes numbers" in str(caught.pop(0).message)
-    assert [str(warning.message).partition(", first")[0] for warning in caught] == ["servers 1, 2, 3 of the test cluster differ in Shop.last"] * step
+    cluster.close()
 
 
 def test_a_closing_cluster_reports_different_results_and_ignores_a_failing_hash():
@@ -291,6 +288,8 @@ def test_a_closing_cluster_reports_different_results_and_ignores_a_failing_hash(
         def state_hash(self):
             raise ValueError("no hash")
 
-    with warnings.catch_warnings(record=True) as caught, Cluster(Careless) as cluster:
+    with pytest.raises(CheckFailed, match="differ in their results"), Cluster(Careless) as cluster:
         cluster.propose(b"1")
-    assert len(caught) == 1 and "differ in their results" in str(caught[0].message)
+    with pytest.raises(KeyError), Cluster(Careless) as cluster:  # The test's own failure comes first.
+        cluster.propose(b"1")
+        raise KeyError

@@ -29,7 +29,7 @@ from test_documents import COMMAND
 from test_table_releases import call_of
 
 import oarlock
-from oarlock._classes._changed_results import ChangedResults
+from oarlock._classes import _replicated
 from oarlock._tables import _sections
 from oarlock._values._forms import FORMS, enum_form
 from oarlock._values._types import go_name
@@ -184,7 +184,7 @@ def test_generated_programs_get_the_expected_lines_whatever_the_order_of_their_c
     number: int, text_of: TextOf, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(_sections, "FRAME_BYTES", [97, 1 << 20][number % 2])
-    monkeypatch.setattr(ChangedResults, "warn_of_mistakes", lambda *_: None)
+    monkeypatch.setattr(_replicated, "CHECKS", ())
     rng = random.Random(1000 * SEED + number)
     tables = random_tables(rng)
     state: Any = types.SimpleNamespace()

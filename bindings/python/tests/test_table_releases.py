@@ -22,7 +22,7 @@ from one_replica import announce, snapshot_of
 from test_replicated_edits import SERVERS, SHOW, RealGroup
 
 import oarlock
-from oarlock._classes._changed_results import ChangedResults
+from oarlock._classes import _replicated
 from oarlock._msgpack import pack, unpack
 from oarlock._tables import _records, _row_codec
 from oarlock._tables._declarations import Declaration
@@ -215,7 +215,7 @@ class Series:
 
 def run_series(number: int, monkeypatch: pytest.MonkeyPatch, real: bool = False) -> None:
     choose_sizes(monkeypatch, random.Random(f"{SEED} {number}"))
-    monkeypatch.setattr(ChangedResults, "warn_of_mistakes", lambda *_: None)  # Searching the generator would take half the time.
+    monkeypatch.setattr(_replicated, "CHECKS", ())  # Searching the generator would take half the time.
     series = Series(1000 * SEED + number, real)
     with contextlib.closing(series.group), warnings.catch_warnings(record=True) as caught:
         series.run()

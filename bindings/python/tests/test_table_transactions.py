@@ -29,7 +29,7 @@ from one_replica import OneReplica, snapshot_of
 
 import oarlock
 from oarlock import Table
-from oarlock._classes._changed_results import ChangedResults
+from oarlock._classes import _replicated
 from oarlock.testing import simulate_calls
 
 pytestmark = IGNORE_RANGE_WARNINGS
@@ -261,7 +261,7 @@ def fail_to_restore(replica: oarlock.Replica, snapshot: bytes, rng: random.Rando
 @pytest.fixture(autouse=True)
 def without_warnings(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Neither the undo nor an index may look like a held row."""
-    monkeypatch.setattr(ChangedResults, "warn_of_mistakes", lambda *_: None)  # The commands have their own random numbers.
+    monkeypatch.setattr(_replicated, "CHECKS", ())  # The commands have their own random numbers.
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
         yield

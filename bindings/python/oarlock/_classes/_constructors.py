@@ -11,7 +11,7 @@ from .._values._after_restore import marked_names
 from .._values._types import Type
 from ._functions import functions_in, unwrap
 from ._inference import Program, Value, member_of
-from ._search import CONSTRUCTORS, Search, mangled
+from ._search import CONSTRUCTORS, Body, Search, mangled
 from ._source import definition_of
 
 
@@ -43,11 +43,16 @@ def is_set_after_restore(cls: type, name: str) -> bool:
 
 def run_after_restore(program: Program) -> list[Any]:
     """Returns the functions that the methods with ``after_restore`` run, on any object."""
+    return [body.function for body in read_after_restore(program)]
+
+
+def read_after_restore(program: Program) -> list[Body]:
+    """Reads the methods with ``after_restore``, and all that they run."""
     search = Search(program, every_object=True)
     for cls in list(program.types):
         for name in marked_names(cls):
             search.method(member_of(cls, name), Value(cls), {})
-    return [body.function for body in search.bodies]
+    return search.bodies
 
 
 @functools.lru_cache(maxsize=1024)

@@ -1,7 +1,8 @@
-"""Warns of commands that read a clock or random numbers, in any code that ``_search`` finds."""
+"""Finds the commands that read a clock or random numbers, in any code that ``_search`` finds."""
 
 from __future__ import annotations
 
+import ast
 import datetime
 import os
 import random
@@ -14,7 +15,8 @@ from typing import Any
 
 from ._functions import unwrap
 from ._inference import Program
-from ._search import Search
+from ._refusals import Finding
+from ._search import Body, Search
 
 _CLOCKS = ((datetime.datetime, "now"), (datetime.datetime, "utcnow"), (datetime.date, "today"))
 _VARYING = {
@@ -30,7 +32,7 @@ _ARGUMENTS_MIN: dict[Any, int] = {
 }  # fmt: skip
 
 
-def varying_values(program: Program) -> Iterator[str]:
+def varying_values(program: Program) -> Iterator[Finding]:
     """Explains each value that differs between servers."""
     for command in program.commands:
         search = Search(program)
@@ -44,11 +46,26 @@ def varying_values(program: Program) -> Iterator[str]:
             place = "" if field or caller in (None, unwrap(command.function)) else f". The call is in {caller.__qualname__}"
             cause = f"takes {field} from a default factory that calls {source}" if field else f"calls {source}"
             cure = f"set {field} from it by name" if field else "use that"
-            yield (
-                f"the command {command} {cause}(), which gives each server another value, so the replicas can diverge: "
+            advice = (
                 f"take the value as an argument with the default oarlock.from_caller(lambda: {source}(...)), and {cure}. "
-                f"If a cluster already runs this command, keep it and add one with a new name, because old entries lack the argument{place}"
+                "If a cluster already runs this command, keep it and add one with a new name, because old entries lack the argument"
             )
+            if command.kind == "migration":
+                advice = "store a constant, and let a command bring the real values as arguments"
+            problem = f"the {command.kind} {command} {cause}(), which gives each server another value, so the replicas can diverge"
+            yield Finding(str(command), f"{problem}: {advice}{place}")
+        for body in search.bodies:
+            if body.function.__name__ != "__hash__" and any(_hashes_text(node, body) for node in body.nodes):
+                yield Finding(
+                    str(command),
+                    f"the {command.kind} {command} calls hash() for a text in {body.function.__qualname__}, which gives each process another value, "
+                    "so the replicas can diverge: use zlib.crc32 or hashlib",
+                )
+
+
+def _hashes_text(node: ast.AST, body: Body) -> bool:
+    is_hash = isinstance(node, ast.Call) and ast.unparse(node.func) == "hash" and "hash" not in body.names and not body.is_logged(node)
+    return is_hash and any(value.cls in (str, bytes) for argument in getattr(node, "args", ()) for value in body.of(argument))
 
 
 def _varies(called: Any, arguments: int) -> bool:

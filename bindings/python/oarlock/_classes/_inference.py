@@ -1,6 +1,6 @@
 """Works out which classes an expression may have, so that a search can tell which property or operator it runs.
 
-Only warnings depend on it, unlike on ``_expressions``. It runs no code of the application.
+No result depends on it, unlike on ``_expressions``. It runs no code of the application.
 """
 
 from __future__ import annotations
@@ -37,22 +37,24 @@ NONE = frozenset([Value(type(None))])
 
 
 class Entrance(NamedTuple):
-    """A command or a query."""
+    """A command, a migration or a query."""
 
     cls: type
     function: Any
     arguments: Mapping[str, Field]
     result: Type
+    kind: str
 
     def __str__(self) -> str:
         return f"{self.cls.__name__}.{self.function.__name__}"
 
 
 class Program:
-    """The methods of a replicated class, and the classes of its state and its arguments. ``state`` is a new state."""
+    """The methods of a replicated class, and the classes of its state and its arguments. ``state`` is a new state.
+    ``root`` is its type, and ``fields`` is the same without tables."""
 
-    def __init__(self, root: Type, state: Any, commands: list[Entrance], queries: list[Entrance], packages: frozenset[str]) -> None:
-        self.root, self.state, self.packages = root, state, packages
+    def __init__(self, root: Type, fields: Type, state: Any, commands: list[Entrance], queries: list[Entrance], packages: frozenset[str]) -> None:
+        self.root, self.fields, self.state, self.packages = root, fields, state, packages
         self.commands, self.queries = commands, queries
         self.stored = {t.cls: t for t in root.walk() if t.has_fields}
         arguments = (t for method in (*commands, *queries) for field in method.arguments.values() for t in field.type.walk())

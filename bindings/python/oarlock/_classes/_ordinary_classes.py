@@ -21,6 +21,7 @@ from .._values._objects import RESOURCES
 from .._values._records import Declared, DeclaredDefault, Obstacle, copied
 from .._values._types import Layout, Type, unannotated
 from ._expressions import Inferred, Scope, Untyped, evaluate, hint_of, names_in_class
+from ._refusals import Finding
 from ._source import definition_of
 
 _WITHOUT_DATA = ("abc", "collections.abc", "typing", "typing_extensions")  # The modules of base classes such as Generic.
@@ -283,12 +284,15 @@ def _add_attribute(layout: Layout, name: str, hint: Any, constructor: _Construct
         layout.fields.append(Declared(name, hint, functools.partial(copy_constant, make)))
 
 
-def unannotated_attributes(types: Iterable[Type]) -> list[str]:
+def unannotated_attributes(types: Iterable[Type]) -> list[Finding]:
     """Explains each attribute of attrs that has a default, but is not a field. The source does not show those of a frozen class."""
     defaults = ((t, name) for t in types if t.layout for name in _attrs.attributes_with_defaults(t.cls))
     found = {f"{t.cls.__name__}.{name}" for t, name in defaults if name not in t.keys and name not in t.local}
     return [
-        f"{where} has no annotation, so it is not a field: a call or a row refuses it, and older objects do not get its default. Annotate it. "
-        "If the state of a cluster already has it, give the field a new name, and fill it in a migration"
+        Finding(
+            where,
+            f"{where} has no annotation, so it is not a field: a call or a row refuses it, and older objects do not get its default. Annotate it. "
+            "If the state of a cluster already has it, give the field a new name, and fill it in a migration",
+        )
         for where in sorted(found)
     ]

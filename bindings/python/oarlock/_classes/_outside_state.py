@@ -1,4 +1,4 @@
-"""Warns of data that a class keeps outside its fields, which a restore loses (design/python.md#common-mistakes).
+"""Finds the data that a class keeps outside its fields, which a restore loses (design/python.md#common-mistakes).
 
 Like ``_search``, it runs no code of the application.
 """
@@ -19,6 +19,7 @@ from .._values._types import ANY, SCALARS, Type, assigned_names, set_by_post_ini
 from ._constructors import functions_from, is_cached, is_set_after_restore, mention, resets, run_after_restore
 from ._functions import namespace
 from ._inference import Entrance, Program, member_of, resolve
+from ._refusals import Finding
 from ._search import CONSTRUCTORS, Body, Search, mangled
 
 VALUES_MAX = 10_000  # The search from one attribute ends after so many values.
@@ -34,18 +35,24 @@ class _Place(NamedTuple):
     name: str
     cure: str = _IN_FIELD
 
+    @property
+    def mark(self) -> str:
+        """The name for ``unchecked``. It lacks the module, which may be ``__main__`` in only some processes."""
+        return next(word for word in reversed(self.name.split()) if "." in word or word == self.name).rpartition(".")[2]
 
-def changed_variables(program: Program) -> Iterator[str]:
+
+def changed_variables(program: Program) -> Iterator[Finding]:
     """Explains each variable outside the state that a command changes and a method reads. One that nothing reads is a
     metric or a log, and one that a query changes is a cache."""
     by_commands, by_queries = _Uses(program, program.commands), _Uses(program, program.queries)
     for place, command in by_commands.changed.items():
         if place in by_commands.read | by_queries.read and place not in by_queries.changed:
-            yield f"the command {command} changes {place.name}, which no snapshot holds, so a restart resets it: {place.cure}"
+            yield Finding(place.mark, f"the command {command} changes {place.name}, which no snapshot holds, so a restart resets it: {place.cure}")
     only_used = (by_commands.used | by_queries.used) - by_commands.written - by_queries.written
     for t, name in _filled_locals(program) if only_used else ():
         if _local(t, name) in only_used and not mention(run_after_restore(program), name):
-            yield f"the initial state has a value in the local attribute {t.cls.__name__}.{name}, which a restore resets: {_REBUILD}"
+            where = f"{t.cls.__name__}.{name}"
+            yield Finding(where, f"the initial state has a value in the local attribute {where}, which a restore resets: {_REBUILD}")
 
 
 class _Uses:
@@ -146,15 +153,17 @@ def _maintains_cache(variable: ast.AST, statement: ast.AST, around: ast.AST) -> 
     return isinstance(around, ast.If) and around.body == [statement] and ast.unparse(around.test).endswith((f"not in {name}", f"{name} is None"))
 
 
-def broken_locals(root: Type, state: Any) -> Iterator[str]:
-    """Explains each local attribute that a restore leaves unset, or that refers to an object of a new ``state`` which a
+def broken_locals(program: Program) -> Iterator[Finding]:
+    """Explains each local attribute that a restore leaves unset, or that refers to an object of a new state which a
     restore replaces."""
+    root, state = program.fields, program.state
     types = {t.cls: t for t in root.walk() if t.local}
     for t in (*types.values(), *_ordinary_subclasses(root)):
         for name in sorted(t.local):
             is_created = t.constructed or (t.layout is not None and t.layout.local.get(name) is not None)
             if not is_created and mention(functions_from(t.cls, CONSTRUCTORS), name) and not is_set_after_restore(t.cls, name):
-                yield f"a restore does not run the constructor that sets the local attribute {t.cls.__name__}.{name}: {_REBUILD}"
+                where = f"{t.cls.__name__}.{name}"
+                yield Finding(where, f"a restore does not run the constructor that sets the local attribute {where}: {_REBUILD}")
     by_id = {id(t.cls): t for t in types.values() if t.constructed}
     for value in _reachable(state, None) if by_id else ():
         if id(type(value)) in by_id:
@@ -203,7 +212,7 @@ def _ordinary_subclasses(root: Type) -> list[Type]:
     return [subclasses[cls] for cls in classes if cls not in declared and subclasses.describes(cls)]
 
 
-def _orphans(t: Type, instance: Any) -> Iterator[str]:
+def _orphans(t: Type, instance: Any) -> Iterator[Finding]:
     own, classes = attributes_of(instance), {inner.cls for inner in t.walk() if inner.has_fields and inner.kind != "NamedTuple"}
     kept = {field.name for field in t.fields if field.init} - set_by_post_init(t.cls)  # The constructor gets the stored values.
     replaced = {
@@ -215,9 +224,10 @@ def _orphans(t: Type, instance: Any) -> Iterator[str]:
     for name in sorted(t.local & own.keys()):
         field = next((replaced[id(value)] for value in _reachable(own[name], instance) if id(value) in replaced), None)
         if field is not None and not is_set_after_restore(t.cls, name):
-            yield (
+            yield Finding(
+                f"{t.cls.__name__}.{name}",
                 f"the local attribute {t.cls.__name__}.{name} refers to an object of {t.cls.__name__}.{field}, which a restore "
-                f"replaces, so it then reads old data and its writes are lost: {_REBUILD}"
+                f"replaces, so it then reads old data and its writes are lost: {_REBUILD}",
             )
 
 

@@ -1,4 +1,4 @@
-"""Warns of objects that work in a unit test, but not after a restore, in a large snapshot or in a result."""
+"""Finds the objects that work in a unit test, but not after a restore, in a large snapshot or in a result."""
 
 from __future__ import annotations
 
@@ -7,22 +7,24 @@ import itertools
 from collections.abc import Iterator
 
 from .._values._types import Type
+from .._warnings import show_warning
 from ._constructors import mention, run_after_restore
 from ._functions import unwrap
 from ._implicit import called_name
 from ._inference import NONE, REBUILT, RECEIVED, UNKNOWN, Program, member_of
+from ._refusals import Finding
 from ._search import Body, Search, read_commands
 
 _LOOKUPS = ("get", "count", "index", "pop", "remove", "setdefault")
 _COPIES = (REBUILT, RECEIVED)
 
 
-def fragile_references(program: Program) -> Iterator[str]:
-    """Explains each such use. It also finds the subclasses that other searches need, so run it first."""
+def fragile_references(program: Program) -> Iterator[Finding]:
+    """Explains each such use. Links only get a warning, because the number of objects decides whether they fail."""
     bodies = read_commands(program)
     yield from _undeclared_subclasses(program)
     for first, second in sorted({*_linked_types(program), *_mutual_links(program, bodies)}):
-        yield (
+        show_warning(
             f"{first} and {second} link many objects to each other. A snapshot follows the links, and can exceed its limit "
             "of nesting with about 50 objects: keep the objects in dicts, and refer to them by key"
         )
@@ -47,7 +49,11 @@ def _comparisons(node: ast.AST) -> Iterator[tuple[ast.AST, ast.AST, bool]]:
         yield node.func.value, node.args[0], False
 
 
-def _compared_constants(program: Program, body: Body) -> Iterator[str]:
+def _name_of(body: Body) -> str:
+    return str(body.function.__qualname__.rpartition("<locals>.")[2])
+
+
+def _compared_constants(program: Program, body: Body) -> Iterator[Finding]:
     for left, right, ignores_eq in itertools.chain.from_iterable(map(_comparisons, body.nodes)):
         for one, other in itertools.permutations((body.of(left), body.of(right))):
             copied = {value.cls for value in one if value.origin in _COPIES and value.cls in program.types}
@@ -56,13 +62,14 @@ def _compared_constants(program: Program, body: Body) -> Iterator[str]:
                 by_identity = ignores_eq or member_of(cls, "__eq__") is object.__eq__
                 holders = (field for owner in program.stored for field, held, _ in _links(program, owner) if held is cls)
                 if by_identity and not any(mention(run_after_restore(program), field) for field in holders):
-                    yield (
+                    yield Finding(
+                        _name_of(body),
                         f"{body.function.__qualname__} compares a {cls.__name__} with {name} by identity, but a restore or a call "
-                        f"makes a copy, which is another object: compare a field of it, or give {cls.__name__} an __eq__ and use =="
+                        f"makes a copy, which is another object: compare a field of it, or give {cls.__name__} an __eq__ and use ==",
                     )
 
 
-def _compared_arguments(program: Program, body: Body) -> Iterator[str]:
+def _compared_arguments(program: Program, body: Body) -> Iterator[Finding]:
     stored: set[str] = set()  # The state holds these very objects until the command ends.
     for node in body.nodes:
         if isinstance(node, ast.Call) and called_name(node) in ("append", "appendleft", "insert"):
@@ -76,10 +83,11 @@ def _compared_arguments(program: Program, body: Body) -> Iterator[str]:
                     continue
                 for cls, *_ in program.objects(values):
                     if member_of(cls, "__eq__") is object.__eq__ and _may_hold(program, body, other, cls):
-                        yield (
+                        yield Finding(
+                            _name_of(body),
                             f"{body.function.__qualname__} compares an argument of class {cls.__name__} or uses it as a key, but each "
                             f"call brings a copy, which matches no stored object: use a field of it, or give {cls.__name__} __eq__ and "
-                            "__hash__. If a cluster already runs such a command, use the field in a new version of it"
+                            "__hash__. If a cluster already runs such a command, use the field in a new version of it",
                         )
 
 
@@ -100,13 +108,14 @@ def _is_in_state(node: ast.AST, body: Body) -> bool:
     return any(value.origin == REBUILT for value in body.of(node))
 
 
-def _returned_owners(program: Program, bodies: list[Body]) -> Iterator[str]:
-    commands = {unwrap(command.function): command for command in program.commands}
+def _returned_owners(program: Program, bodies: list[Body]) -> Iterator[Finding]:
+    commands = {unwrap(command.function): command for command in program.commands if command.kind == "command"}
     for body in (body for body in bodies if body.function in commands):
         if any(isinstance(node, ast.Return) and ast.unparse(node) == "return self" for node in body.nodes):
-            yield (
+            yield Finding(
+                str(commands[body.function]),
                 f"the command {commands[body.function]} returns self, but its caller gets a copy, so a chained call changes only "
-                "that copy: make each call on the object from serve or connect"
+                "that copy: make each call on the object from serve or connect",
             )
 
 
@@ -152,7 +161,7 @@ def _mutual_links(program: Program, bodies: list[Body]) -> Iterator[tuple[str, .
         yield from (tuple(sorted((field, added[b, a]))) for (a, b), field in added.items() if a != b and (b, a) in added)
 
 
-def _undeclared_subclasses(program: Program) -> Iterator[str]:
+def _undeclared_subclasses(program: Program) -> Iterator[Finding]:
     """Explains each subclass that commands name or take in a union, if it would fail in the place of its base."""
     results = [t for method in (*program.commands, *program.queries) for t in method.result.walk()]
     in_unions = {cls for method in program.commands for field in method.arguments.values() for t in field.type.walk() for cls in t.by_class}
@@ -165,7 +174,8 @@ def _undeclared_subclasses(program: Program) -> Iterator[str]:
         accepting = {variant.type for t in results if cls in t.by_class for variant in t.variants}
         failing = [f"a snapshot of {base.where}"] if base.kind == "BaseModel" else [t.where for t in results if t.cls is base.cls and t not in accepting]
         if failing:
-            yield (
+            yield Finding(
+                cls.__name__,
                 f"{failing[0]} fails once it holds a {cls.__name__}, because only its base {base.cls.__name__} is declared: declare "
-                "a union of the classes. If a cluster already has the method or the field, give the corrected one a new name"
+                "a union of the classes. If a cluster already has the method or the field, give the corrected one a new name",
             )

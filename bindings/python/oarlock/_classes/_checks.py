@@ -1,0 +1,24 @@
+"""The searches that the first replica of a class runs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from ._changing_queries import changed_fields
+from ._context_variables import inherited_variables
+from ._determinism import varying_values
+from ._inference import Program
+from ._outside_state import broken_locals, changed_variables
+from ._references import fragile_references
+from ._refusals import Finding
+from ._set_order import ordered_sets
+
+CHECKS: tuple[Callable[[Program], Iterable[Finding]], ...] = (
+    fragile_references,  # It also finds the subclasses that the others need.
+    varying_values,
+    ordered_sets,
+    inherited_variables,
+    changed_fields,
+    broken_locals,
+    changed_variables,
+)

@@ -1,0 +1,52 @@
+"""Refuses a class whose results would differ between servers, or after a restore (design/python.md#common-mistakes)."""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
+
+from ._inference import Program
+
+log = logging.getLogger("oarlock")
+
+
+class Finding(NamedTuple):
+    """A reason to refuse a class."""
+
+    name: str  # The method or the attribute that ``unchecked`` must list, such as "Shop.place".
+    text: str  # What is wrong, and the cure.
+
+
+class Refusals:
+    """Applies the option ``unchecked`` of one class. The option only ends a refusal, and never changes a result."""
+
+    def __init__(self, kind: type, unchecked: Iterable[str]) -> None:
+        self._kind, self._unchecked = kind, tuple(unchecked)
+
+    def explain(self, findings: Iterable[Finding]) -> str:
+        """Returns one text for the findings that are not marked, or "" if there is none."""
+        left = [found for found in findings if found.name not in self._unchecked and found.name.rpartition(".")[2] not in self._unchecked]
+        if not left:
+            return ""
+        names = dict.fromkeys([*self._unchecked, *(found.name.removeprefix(f"{self._kind.__name__}.") for found in left)])
+        mark = f"unchecked={json.dumps(list(names), ensure_ascii=False)}"
+        texts = dict.fromkeys(found.text for found in left)
+        return ".\n".join([*texts, f"If this is a false alarm, or an existing store needs the class as it is, pass {mark} to @oarlock.replicated"])
+
+    def require_none(self, findings: Iterable[Finding]) -> None:
+        """Raises TypeError unless all findings are marked."""
+        if text := self.explain(findings):
+            raise TypeError(text)
+
+
+def search(program: Program, checks: Iterable[Callable[[Program], Iterable[Finding]]]) -> list[Finding]:
+    """Runs the checks in their order. One that fails proves nothing, so it refuses nothing."""
+    findings: list[Finding] = []
+    for check in checks:
+        try:
+            findings += check(program)
+        except Exception:  # The application's own containers and time zones can raise anything.
+            log.warning("cannot search %s for mistakes", program.root.where, exc_info=True)
+    return findings

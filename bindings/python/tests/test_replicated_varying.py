@@ -1,0 +1,133 @@
+"""A class is refused if its commands depend on their process or their thread."""
+
+from __future__ import annotations
+
+import contextvars
+import decimal
+import json
+import os
+import random
+import subprocess
+import sys
+from collections.abc import Callable
+from types import ModuleType
+from typing import Any
+
+import pytest
+import test_replicated_outside
+from conftest import SEED
+from one_replica import OneReplica, marked
+from test_replicated_mistakes import desk
+
+import oarlock
+
+load = test_replicated_outside.load
+Load = Callable[[str], ModuleType]
+
+SETS = """
+import collections, dataclasses
+WORDS = list("abcdefghijklmnop")
+KNOWN = frozenset(WORDS)
+def distinct(words): return set(words)
+def listed(items): return list(items)
+"""
+FIELDS = "self.seen = {}; self.rows = dict.fromkeys(WORDS, 0)"
+# Each binds s, and says whether that is a set.
+SOURCES = {
+    "s = set(WORDS)": True, "s = {word for word in WORDS}": True, "s = KNOWN": True, "s = distinct(WORDS)": True, "s = KNOWN - {'z'}": True,
+    "s = self.rows.keys() & WORDS": True, "s = set().union(WORDS)": True, "self.seen['a'] = set(WORDS); s = self.seen['a']": True,
+    "g = collections.defaultdict(set); g[1].update(WORDS); s = g[1]": True, "g = {}; g.setdefault(1, set()).update(WORDS); s = g[1]": True,
+    "s = set(WORDS); s = sorted(s)": False, "s = dict.fromkeys(WORDS)": False, "s = self.rows.keys()": False, "s = listed(WORDS)": False,
+}  # fmt: skip
+ORDERED = [
+    "r = list(s)", "r = ','.join(s)", "r = [w.upper() for w in s]", "r = {w: 0 for w in s}", "r = next(iter(s))", "r = [*s]", "r = listed(s)",
+    "r = []; r += s", "r = []; r.extend(s)", "r = max(s, key=len)", "r = sorted(s, key=len)", "r, *_ = s", "r = list(enumerate(s))",
+    "r = []\n        for w in s: r.append(w)", "r = list(s); r.sort(key=len)",
+]  # fmt: skip
+UNORDERED = [
+    "r = sorted(s)", "r = len(s)", "r = 'a' in s", "r = max(s)", "r = sum(len(w) for w in s)", "r = any(w == 'a' for w in s)", "r = list(s); r.sort()",
+    "r = sorted(w.upper() for w in s)", "r = sorted(s, key=lambda w: (len(w), w))", "r = len({w.upper() for w in s})", "r = list(s); r = sorted(r)",
+    "r = 0\n        for w in s:\n            if w > 'c': r += 1", "r = dict.fromkeys(WORDS)\n        for w in s: del r[w]", "r = 0; logging.debug('%s', list(s))",
+]  # fmt: skip
+RUNNER = """
+import json, sys, types
+def result(source):
+    names = {}
+    exec(source, names)
+    return names["Desk"]().step(1)
+sys.modules["oarlock"] = types.SimpleNamespace(replicated=lambda **_: lambda cls: cls, command=lambda method: method)
+sys.modules["pydantic"] = types.SimpleNamespace()
+print(json.dumps([result(source) for source in json.load(sys.stdin)]))
+"""
+
+
+def results_in_a_process(sources: list[str], hash_seed: int) -> list[str]:
+    environment = {**os.environ, "PYTHONHASHSEED": str(hash_seed)}
+    done = subprocess.run([sys.executable, "-c", RUNNER], input=json.dumps(sources), env=environment, capture_output=True, text=True, check=True)
+    results: list[str] = json.loads(done.stdout)
+    return results
+
+
+@pytest.mark.seeded
+def test_a_use_of_a_set_is_refused_if_processes_get_different_results(load: Load) -> None:
+    rng, uses = random.Random(SEED), [*ORDERED, *UNORDERED]
+    pairs = [*((source, rng.choice(ORDERED)) for source in SOURCES), *((rng.choice([s for s in SOURCES if SOURCES[s]]), use) for use in uses)]
+    sources = [desk(SETS, FIELDS, f"{source}\n        {use}", "r") for source, use in pairs]
+    for (source, use), text, *results in zip(pairs, sources, *(results_in_a_process(sources, hash_seed) for hash_seed in range(1, 5))):
+        reasons = marked(load(text).Desk)
+        assert (len(set(results)) > 1) == (SOURCES[source] and use in ORDERED), (source, use)
+        assert ["the order of the set" in reason for reason in reasons] == [True] * (len(set(results)) > 1), (source, use)
+
+
+@pytest.mark.parametrize(("result", "is_refused"), [("hash(n)", True), ("hash(len(n))", False)])
+def test_the_hash_of_a_text_is_refused(load: Load, result: str, is_refused: bool) -> None:
+    assert ["calls hash()" in text for text in marked(load(desk("", result=result, parameter="n: str")).Desk)] == [True] * is_refused
+
+
+CONTEXT = """
+import contextvars, threading
+user, request = contextvars.ContextVar("user", default="nobody"), threading.local()
+def who(): return user.get()
+"""
+
+
+@pytest.mark.parametrize(
+    ("step", "result", "name"),
+    [
+        ("pass", "user.get()", "user"), ("pass", "who()", "user"), ("user.set(user.get() + '!')", "who()", "user"), ("pass", "request.user", "request.user"),
+        ("user.set('bob')", "who()", None), ("request.user = 'bob'", "request.user", None), ("logging.info('%s', user.get())", "0", None),
+    ],
+)  # fmt: skip
+def test_a_context_variable_is_refused_if_a_method_would_need_its_callers(load: Load, step: str, result: str, name: str | None) -> None:
+    module = load(desk(CONTEXT, step=step, result=result))
+
+    def called_by(user: str) -> Any:
+        module.user.set(user)
+        module.request.user = user
+        return module.Desk().step(1)
+
+    assert (contextvars.Context().run(called_by, "ada") != contextvars.Context().run(called_by, "eve")) == (name is not None)
+    reasons = [text for text in marked(module.Desk) if "context variable" in text]
+    assert [f"reads the context variable {name}," in text for text in reasons] == [True] * (name is not None)
+
+
+def test_a_program_with_its_own_decimal_context_is_refused(load: Load) -> None:
+    kind = load(desk("", result="Decimal(1) / 3")).Desk
+    with decimal.localcontext() as context:
+        context.prec = 3
+        with pytest.raises(TypeError, match=r'(?s)decimal context \(prec\).*localcontext.*unchecked=\["decimal"\]'):
+            oarlock.Replica(kind)
+    with OneReplica(kind).connect() as proxy:
+        assert proxy.step(1) == repr(decimal.Decimal(1) / 3)
+
+
+@pytest.mark.parametrize(("rules", "later"), [("level 3", "0." + "3" * 28), ("finalized", "0.33")])
+def test_each_call_begins_with_the_default_decimal_context_from_level_3(load: Load, rules: str, later: str) -> None:
+    members = "@oarlock.query\n    def third(self) -> str: return str(Decimal(1) / 3)"
+    kind = load(desk("import decimal", step="if n: decimal.getcontext().prec = n", result="str(Decimal(1) / 3)", members=members)).Desk
+
+    def run() -> list[str]:
+        with OneReplica(kind, rules).connect() as proxy:  # The first call of a method takes another path than the later ones.
+            return [proxy.step(5).strip("'"), proxy.step(2).strip("'"), proxy.step(0).strip("'"), proxy.third()]
+
+    assert contextvars.Context().run(run) == ["0.33333", "0.33", later, later]
