@@ -7,9 +7,9 @@ oar_status oar_kv_check_machine(const oar_state_machine *m) {
     if (m->snapshot_prepare || m->snapshot_write || m->snapshot_release || m->restore || m->state_hash || m->load || m->commit || m->sync)
         return oar_failed(OAR_ERR_ARGUMENT, "oar_state_machine: with OAR_MACHINE_KV, the library stores and hashes the state: leave the "
                                             "snapshot callbacks, restore, state_hash, load, commit and sync NULL");
-    if (m->next_due || m->expire || m->set_schema || m->change_schema || m->inspect || m->flags & OAR_MACHINE_CONCURRENT_QUERIES)
-        return oar_failed(OAR_ERR_ARGUMENT, "oar_state_machine: OAR_MACHINE_KV cannot be combined with timers, a schema, inspect or "
-                                            "concurrent queries");
+    if (m->next_due || m->expire || m->set_schema || m->change_schema || m->inspect || m->flags & (OAR_MACHINE_CONCURRENT_QUERIES | OAR_MACHINE_BATCHES))
+        return oar_failed(OAR_ERR_ARGUMENT, "oar_state_machine: OAR_MACHINE_KV cannot be combined with timers, a schema, inspect, "
+                                            "batches or concurrent queries");
 #ifdef OAR_NO_PEBBLE
     return oar_failed(OAR_ERR_UNSUPPORTED, "OAR_MACHINE_KV needs Pebble, but this program was built with the tag nopebble: build the "
                                            "library without that tag");

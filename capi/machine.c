@@ -31,23 +31,27 @@ void oar_bytes_free(struct oar_bytes *b) {
 
 /* ---- Functions that callbacks call ---- */
 
+static oar_status too_many_results(void) { return oar_failed(OAR_ERR_ARGUMENT, "cannot add more results than apply has received entries"); }
+
 oar_status oar_results_append(oar_results *results, const void *piece, size_t piece_len) {
     OAR_ENTER();
     if (results == NULL) return oar_failed(OAR_ERR_ARGUMENT, "results is NULL");
-    if (results->ended == results->count)
-        return oar_failed(OAR_ERR_ARGUMENT, "cannot add more results than the batch has entries (%zu)", results->count);
+    if (results->ended == results->count) return too_many_results();
     if (piece_len > UINT32_MAX - (results->bytes.len - results->current_start))
         return oar_failed(OAR_ERR_ARGUMENT, "the result exceeds the limit of 4 GiB");
     return oar_bytes_append(&results->bytes, piece, piece_len);
 }
 
+static void end_result(struct oar_results *r) {
+    r->lengths[r->ended++] = (uint32_t)(r->bytes.len - r->current_start);
+    r->current_start = r->bytes.len;
+}
+
 oar_status oar_results_end(oar_results *results) {
     OAR_ENTER();
     if (results == NULL) return oar_failed(OAR_ERR_ARGUMENT, "results is NULL");
-    if (results->ended == results->count)
-        return oar_failed(OAR_ERR_ARGUMENT, "cannot add more results than the batch has entries (%zu)", results->count);
-    results->lengths[results->ended++] = (uint32_t)(results->bytes.len - results->current_start);
-    results->current_start = results->bytes.len;
+    if (results->ended == results->count) return too_many_results();
+    end_result(results);
     return OAR_OK;
 }
 
@@ -142,13 +146,26 @@ static oar_status begin_results(struct oar_results *r, size_t count, char **text
     return OAR_OK;
 }
 
-oar_status oar_machine_apply(struct oar_machine *m, const oar_entry *entries, size_t count, char **text) {
+/* Ends the result that the callback has left open, and gives an empty one to each entry that has none. */
+static void end_results(struct oar_results *r) {
+    while (r->ended < r->count) end_result(r);
+}
+
+/* Calls apply for each entry, or once with OAR_MACHINE_BATCHES (design/bindings.md#callbacks). */
+static oar_status apply_entries(struct oar_machine *m, const oar_entry *entries, size_t count) {
     struct oar_results *r = &m->results;
-    OAR_TRY(begin_results(r, count, text));
-    oar_status status = CALL_WITH_TOPICS("apply", &m->changed, NULL, OAR_WITH_KV(m, true, m->vtable.apply(m->user_data, entries, count, r)));
-    /* the callback left its last result open */
-    if (status == OAR_OK && r->bytes.len > r->current_start) (void)oar_results_end(r);
-    return status;
+    const size_t per_call = m->vtable.flags & OAR_MACHINE_BATCHES ? count : 1;
+    for (size_t done = 0; done < count; done += per_call) {
+        r->count = done + per_call; /* An extra result must not become that of the next entry. */
+        OAR_TRY(m->vtable.apply(m->user_data, entries + done, per_call, r));
+        end_results(r);
+    }
+    return OAR_OK;
+}
+
+oar_status oar_machine_apply(struct oar_machine *m, const oar_entry *entries, size_t count, char **text) {
+    OAR_TRY(begin_results(&m->results, count, text));
+    return CALL_WITH_TOPICS("apply", &m->changed, NULL, OAR_WITH_KV(m, true, apply_entries(m, entries, count)));
 }
 
 struct oar_query_outcome oar_machine_query(struct oar_machine *m, const char *query, size_t query_len) {

@@ -51,17 +51,15 @@ static void vote(struct ballots *b, const oar_entry *e) {
     }
 }
 
-static oar_status apply(void *machine, const oar_entry *entries, size_t count, oar_results *results) {
+static oar_status apply(void *machine, const oar_entry *entry, size_t one, oar_results *results) {
     struct ballots *b = machine;
-    for (size_t i = 0; i < count; i++) {
-        char text[32] = "no"; /* an invalid command is rejected through its result */
-        if (entries[i].command_len == 2) {
-            vote(b, &entries[i]);
-            (void)snprintf(text, sizeof text, "%llu", (unsigned long long)b->votes[*(const unsigned char *)entries[i].command % CHOICES]);
-        }
-        if (oar_results_add(results, text, strlen(text)) != OAR_OK) return oar_fail("out of memory");
+    char text[32] = "no"; /* an invalid command is rejected through its result */
+    (void)one;
+    if (entry->command_len == 2) {
+        vote(b, entry);
+        (void)snprintf(text, sizeof text, "%llu", (unsigned long long)b->votes[*(const unsigned char *)entry->command % CHOICES]);
     }
-    return OAR_OK;
+    return oar_results_add(results, text, strlen(text));
 }
 
 static oar_status query(void *machine, const void *question, size_t len, oar_buf *answer) {

@@ -68,24 +68,17 @@ static struct counter *find_or_create(struct counters *c, const char *name) {
 /* ---- The state machine ---- */
 
 /* A command is a struct counter: the name, and the amount to add. */
-static oar_status apply(void *user_data, const oar_entry *entries, size_t count, oar_results *results) {
-    for (size_t i = 0; i < count; i++) {
-        static const char refusal[] = "invalid command";
-        struct counter add, *counter;
-        oar_status status;
-        if (entries[i].command_len != sizeof add) { /* an invalid command gets the same result on every server */
-            status = oar_results_add(results, refusal, sizeof refusal - 1);
-        } else {
-            memcpy(&add, entries[i].command, sizeof add);
-            add.name[NAME_MAX_BYTES] = '\0';
-            if ((counter = find_or_create(user_data, add.name)) == NULL) return oar_fail("cannot allocate a counter: out of memory");
-            /* An overflow wraps around in the same way on every server. */
-            counter->value = (int64_t)((uint64_t)counter->value + (uint64_t)add.value);
-            status = oar_results_add(results, &counter->value, sizeof counter->value);
-        }
-        if (status != OAR_OK) return status;
-    }
-    return OAR_OK;
+static oar_status apply(void *user_data, const oar_entry *entry, size_t one, oar_results *results) {
+    static const char refusal[] = "invalid command"; /* the same result on every server */
+    struct counter add, *counter;
+    (void)one;
+    if (entry->command_len != sizeof add) return oar_results_add(results, refusal, sizeof refusal - 1);
+    memcpy(&add, entry->command, sizeof add);
+    add.name[NAME_MAX_BYTES] = '\0';
+    if ((counter = find_or_create(user_data, add.name)) == NULL) return oar_fail("cannot allocate a counter: out of memory");
+    /* An overflow wraps around in the same way on every server. */
+    counter->value = (int64_t)((uint64_t)counter->value + (uint64_t)add.value);
+    return oar_results_add(results, &counter->value, sizeof counter->value);
 }
 
 static oar_status query(void *user_data, const void *name, size_t name_len, oar_buf *answer) {

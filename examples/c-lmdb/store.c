@@ -47,10 +47,10 @@ static oar_status increment(struct store *s, MDB_val name, oar_results *results)
     return error == 0 ? oar_results_add(results, &count, sizeof count) : status_of(error);
 }
 
-static oar_status apply(void *store, const oar_entry *entries, size_t count, oar_results *results) {
+static oar_status apply(void *store, const oar_entry *entry, size_t one, oar_results *results) {
     oar_status status = status_of(begin(store));
-    for (size_t i = 0; i < count && status == OAR_OK; i++)
-        status = increment(store, bytes(entries[i].command, entries[i].command_len), results);
+    (void)one;
+    if (status == OAR_OK) status = increment(store, bytes(entry->command, entry->command_len), results);
     return abort_if_failed(store, status);
 }
 

@@ -8,8 +8,8 @@
 
 static oar_status reply(oar_results *results, const char *text) { return oar_results_add(results, text, strlen(text)); }
 
-/* "NAME=TEXT" appends to a note, and "NAME=" deletes it. With OAR_MACHINE_KV, count is always 1. */
-static oar_status apply(void *unused, const oar_entry *entry, size_t count, oar_results *results) {
+/* "NAME=TEXT" appends to a note, and "NAME=" deletes it. */
+static oar_status apply(void *unused, const oar_entry *entry, size_t one, oar_results *results) {
     const char *name = entry->command, *equals = name == NULL ? NULL : memchr(name, '=', entry->command_len);
     if (equals == NULL || equals - name > 255) return reply(results, "invalid");
     size_t name_len = (size_t)(equals - name), added = entry->command_len - name_len - 1, len;

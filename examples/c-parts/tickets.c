@@ -16,13 +16,10 @@ static void check(oar_status status) {
     exit(1);
 }
 
-static oar_status apply(void *last, const oar_entry *entries, size_t count, oar_results *results) {
-    oar_status status = OAR_OK;
-    for ((void)entries; status == OAR_OK && count > 0; count--) {
-        ++*(long *)last;
-        status = oar_results_add(results, last, sizeof(long));
-    }
-    return status;
+static oar_status apply(void *last, const oar_entry *entry, size_t one, oar_results *results) {
+    (void)entry, (void)one;
+    ++*(long *)last;
+    return oar_results_add(results, last, sizeof(long));
 }
 
 static oar_status query(void *last, const void *question, size_t question_len, oar_buf *answer) {

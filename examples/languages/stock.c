@@ -71,17 +71,14 @@ static char *stock_text(const struct stock *s, char end) {
 
 /* ---- The callbacks ------------------------------------------------------------------------------------------------- */
 
-static oar_status apply(void *stock, const oar_entry *entries, size_t count, oar_results *results) {
-    for (size_t i = 0; i < count; i++) {
-        char result[24] = "invalid";
-        long sum;
-        int done = add(stock, entries[i].command, entries[i].command_len, 9, &sum);
-        if (done < 0) return oar_fail("out of memory");
-        if (done > 0) (void)snprintf(result, sizeof result, "%ld", sum);
-        oar_status status = oar_results_add(results, result, strlen(result));
-        if (status != OAR_OK) return status;
-    }
-    return OAR_OK;
+static oar_status apply(void *stock, const oar_entry *entry, size_t one, oar_results *results) {
+    char result[24] = "invalid";
+    long sum;
+    int done = add(stock, entry->command, entry->command_len, 9, &sum);
+    (void)one;
+    if (done < 0) return oar_fail("out of memory");
+    if (done > 0) (void)snprintf(result, sizeof result, "%ld", sum);
+    return oar_results_add(results, result, strlen(result));
 }
 static oar_status query(void *stock, const void *bytes, size_t len, oar_buf *answer) {
     char name[NAME_BYTES_MAX + 1], number[24], *all;

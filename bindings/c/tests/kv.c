@@ -458,6 +458,8 @@ static void unsupported_uses_are_refused(void) {
     m = stepping;
     m.flags |= OAR_MACHINE_CONCURRENT_QUERIES;
     FAILS_WITH(oar_server_open(config, 1, &options, &server), OAR_ERR_ARGUMENT, "concurrent");
+    m.flags = OAR_MACHINE_KV | OAR_MACHINE_BATCHES;
+    FAILS_WITH(oar_server_open(config, 1, &options, &server), OAR_ERR_ARGUMENT, "batches");
     restart(&stepping, NULL);
     FAILS_WITH(oar_server_open_group(server, 2, &group), OAR_ERR_UNSUPPORTED, "default group");
     IS(oar_backup_machine(&source, "backup", NULL), OAR_ERR_UNSUPPORTED);

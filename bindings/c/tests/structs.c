@@ -298,7 +298,7 @@ static void check_server_option_fields(void) {
     FAILS_WITH(take_server(&o), OAR_ERR_ARGUMENT, "must be NULL with");
     o.flags = 0, o.machine = NULL;
     FAILS_WITH(take_server(&o), OAR_ERR_ARGUMENT, "machine");
-    m.flags = 8;
+    m.flags = 16;
     IS(take_machine(&m), OAR_ERR_FLAGS);
     m.flags = OAR_MACHINE_CONCURRENT_QUERIES;
     OK(take_machine(&m));

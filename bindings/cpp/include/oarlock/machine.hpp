@@ -278,6 +278,7 @@ class Host {
         if (dynamic_cast<detail::StoredByLibrary *>(machine_.get()) != nullptr) {
             m.flags |= OAR_MACHINE_KV;
         } else {
+            m.flags |= OAR_MACHINE_BATCHES;
             m.restore = restore;
             m.snapshot_prepare = prepare, m.snapshot_write = write, m.snapshot_release = release;
         }
