@@ -130,7 +130,11 @@ func (h *checkHost) query(query []byte) (answer []byte, err error) {
 
 func (h *checkHost) prepare() (statemachine.Snapshot, error) {
 	s := &checkSnapshot{host: h}
-	err := h.callHost("snapshot_prepare", func() (err error) {
+	callback := "snapshot_prepare"
+	if h.m.vtable.snapshot_prepare == nil {
+		callback = "snapshot_write"
+	}
+	err := h.callHost(callback, func() (err error) {
 		if s.captured, err = h.push.prepare(); err == nil {
 			h.openSnapshots[s] = struct{}{}
 		}

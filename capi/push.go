@@ -7,6 +7,7 @@ import "C"
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"io"
 	"runtime/cgo"
@@ -92,6 +93,9 @@ func (p *pushHost) prepare() (statemachine.Snapshot, error) {
 		C.oar_release(unsafe.Pointer(s.hostPointer), pointerBytes)
 		return nil, err
 	}
+	if p.m.vtable.snapshot_prepare == nil {
+		return s.copyNow()
+	}
 	return s, nil
 }
 
@@ -106,12 +110,30 @@ type pushSnapshot struct {
 
 // WriteTo implements statemachine.Snapshot.
 func (s *pushSnapshot) WriteTo(w io.Writer) (int64, error) {
+	n, err := s.write(w)
+	return n, snapshotError(err)
+}
+
+func (s *pushSnapshot) write(w io.Writer) (int64, error) {
 	to := &snapshotWriter{w: w}
 	h := cgo.NewHandle(to)
 	defer h.Delete()
 	var text *C.char
 	err := takeCallbackError(C.oar_machine_write(s.m, s.hostPointer, C.uintptr_t(h), &text), text)
-	return to.n, snapshotError(err)
+	return to.n, err
+}
+
+// copyNow writes a state that the application has not captured, before the next command can change it. It closes s.
+func (s *pushSnapshot) copyNow() (statemachine.Snapshot, error) {
+	copied := &copiedSnapshot{isLimited: s.m.vtable.load != nil}
+	_, err := s.write(copied)
+	if copied.exceedsLimit() { // The callback may have ignored that error, or replaced it.
+		err = errCopyTooLarge
+	}
+	if err = errors.Join(err, s.Close()); err != nil {
+		return nil, err
+	}
+	return copied, nil
 }
 
 // Close implements statemachine.Snapshot.
