@@ -65,7 +65,19 @@ bool oar_kv_begin(struct oar_kv_access *a, uintptr_t go, bool writes) {
     return true;
 }
 
-oar_status oar_kv_end(struct oar_kv_access *a, oar_status status) {
+#define TOO_LARGE_TEXT "oar_kv_put: the key has "
+
+/* Returns whether a callback has failed because of a key or a value that was too large. Any other failure may be one of this
+ * server alone. The text counts too, because that is all that the C++ header keeps of an exception. */
+static bool failed_for_size(const struct oar_kv_access *a, oar_status status) {
+    if (!a->refused_put || a->failed != OAR_OK) return false;
+    const char *text = a->thread->fail_text;
+    const bool quotes_refusal = status == OAR_ERR_STATE_MACHINE && text != NULL && strstr(text, TOO_LARGE_TEXT) != NULL;
+    return status == OAR_ERR_TOO_LARGE || quotes_refusal;
+}
+
+oar_status oar_kv_end(struct oar_kv_access *a, struct oar_machine *m, oar_status status) {
+    m->value_too_large = failed_for_size(a, status);
     a->thread->kv = a->outer;
     free_copies(a);
     if (a->failed != OAR_OK) status = oar_fail(a->text);
@@ -137,9 +149,11 @@ oar_status oar_kv_put(const void *key, size_t key_len, const void *value, size_t
     OAR_TRY(enter(true, &a));
     OAR_TRY(check_buffer(a, "oar_kv_put: key", key, key_len));
     OAR_TRY(check_buffer(a, "oar_kv_put: value", value, value_len));
-    if (key_len > OAR_KV_BYTES_MAX || value_len > OAR_KV_BYTES_MAX)
-        return oar_failed(OAR_ERR_TOO_LARGE, "oar_kv_put: the key has %zu bytes and the value %zu, but the limit for each is %u: "
+    if (key_len > OAR_KV_BYTES_MAX || value_len > OAR_KV_BYTES_MAX) {
+        a->refused_put = true;
+        return oar_failed(OAR_ERR_TOO_LARGE, TOO_LARGE_TEXT "%zu bytes and the value %zu, but the limit for each is %u: "
                                              "spread the data over several keys", key_len, value_len, OAR_KV_BYTES_MAX);
+    }
     void *go_key = OAR_FOR_GO(key, key_len), *go_value = OAR_FOR_GO(value, value_len);
     return record(a, OAR_GO_IN_CALLBACK(a->thread, oargo_kv_put(a, go_key, key_len, go_value, value_len)));
 }

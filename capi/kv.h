@@ -13,6 +13,7 @@ oar_status oar_machine_new_without_kv(const oar_state_machine *vtable, void *use
 struct oar_kv_access {
     uintptr_t go;
     bool writes;
+    bool refused_put; /* a key or a value was too large */
     struct oar_thread *thread;
     int depth;                   /* the thread's number of nested callbacks */
     struct oar_kv_access *outer; /* the thread's access before this one */
@@ -23,13 +24,13 @@ struct oar_kv_access {
 
 /* oar_kv_begin returns false if memory runs out. oar_kv_end returns `status`, unless a call of the store has failed. */
 bool oar_kv_begin(struct oar_kv_access *a, uintptr_t go, bool writes);
-oar_status oar_kv_end(struct oar_kv_access *a, oar_status status);
+oar_status oar_kv_end(struct oar_kv_access *a, struct oar_machine *m, oar_status status);
 
 /* Calls a callback with access to the store, if the machine has one. Use it after oar_callback_enter. */
 #define OAR_WITH_KV(m, writes, call)                                                                                   \
     ({                                                                                                                 \
         struct oar_kv_access access_;                                                                                  \
-        (m)->kv == 0 ? (call) : oar_kv_begin(&access_, (m)->kv, writes) ? oar_kv_end(&access_, (call)) : OAR_ERR_NO_MEMORY; \
+        (m)->kv == 0 ? (call) : oar_kv_begin(&access_, (m)->kv, writes) ? oar_kv_end(&access_, m, (call)) : OAR_ERR_NO_MEMORY; \
     })
 
 /* Returns a copy that the access owns. On failure, sets the last error and returns NULL. */

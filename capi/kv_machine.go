@@ -70,16 +70,21 @@ func (k *kvHost) grant(view *pebblestate.View, tx *pebblestate.Tx) {
 	k.machine.kv = C.uintptr_t(k.handle)
 }
 
-// execute runs one command. If that fails, it panics, so that the database does not commit the transaction.
+// execute runs one command. If that fails for any reason but a value's size, it panics, so that the database does not
+// commit the transaction.
 func (k *kvHost) execute(tx *pebblestate.Tx, entry statemachine.Entry) []byte {
 	k.grant(&tx.View, tx)
 	k.entry[0], k.result[0] = entry, nil
+	k.machine.value_too_large = false // apply can fail before it reaches the callback.
 	_, err := k.host.apply(k.entry[:], k.result[:])
-	if err != nil {
-		tx.Rollback() // A check may go on with this database.
+	if err == nil {
+		return k.result[0]
 	}
-	panicIfFailed(err)
-	return k.result[0]
+	tx.Rollback() // Even after a panic, a check may go on with this database.
+	if !k.machine.value_too_large {
+		panicIfFailed(err)
+	}
+	return apply.ValueTooLarge()
 }
 
 func (k *kvHost) runInTx(tx *pebblestate.Tx) error {

@@ -69,7 +69,8 @@ var (
 	// ErrTransferFailed means that the target of a leadership transfer did not take over in time. The leader is
 	// unchanged.
 	ErrTransferFailed = wire.ErrTransferFailed
-	// ErrTooLarge means that the command or query is larger than the setting sizes.command_bytes_max allows.
+	// ErrTooLarge means that the command or query is larger than the setting sizes.command_bytes_max allows. A server
+	// in C also returns it for a command that it has undone, because a value was too large for its key-value store.
 	ErrTooLarge = wire.ErrTooLarge
 	// ErrResultTooLarge means that the command was executed, but its result was discarded because it
 	// exceeded limits.result_bytes_max or Options.ResponseBytesMax. The message says which.

@@ -159,6 +159,8 @@ func cachedOutcome(r *wire.Result) ([]byte, error) {
 		return r.Result, nil
 	case wire.CodeResultTooLarge:
 		return nil, wire.ErrResultTooLarge
+	case wire.CodeTooLarge:
+		return nil, errValueTooLarge
 	}
 	return nil, &wire.RemoteError{Code: r.Code}
 }

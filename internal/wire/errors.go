@@ -75,7 +75,7 @@ var (
 	// ErrTransferFailed: the chosen server did not take over in time. The current leader stays leader.
 	ErrTransferFailed = errors.New("oarlock: the leadership transfer failed")
 
-	// ErrTooLarge: the command or query exceeds the server's size limit.
+	// ErrTooLarge: the command or query exceeds the server's size limit, or the C library has undone a command whose value was too large.
 	ErrTooLarge = errors.New("oarlock: command too large")
 	// ErrMalformed: a request, frame or record has an invalid format.
 	ErrMalformed = errors.New("oarlock: malformed")

@@ -38,7 +38,8 @@ inline std::optional<std::string> get(Bytes key) {
     return copy;
 }
 
-/* Stores a value. Throws OAR_ERR_TOO_LARGE beyond OAR_KV_BYTES_MAX; if that leaves apply, every replica stops. */
+/* Stores a value. Throws OAR_ERR_TOO_LARGE beyond OAR_KV_BYTES_MAX; if that leaves apply, the command is undone, and
+ * its caller gets that status. */
 inline void put(Bytes key, Bytes value) { check(oar_kv_put(key.data(), key.size(), value.data(), value.size())); }
 
 /* Deletes a key, if it exists. */
