@@ -27,6 +27,7 @@
 //	client.c, client.go, backup.*          clients, backups and restores
 //	operate.c, operate.go                  a client's calls for upgrades and state checks
 //	machine.c, machine.go, push.go         state machines in push mode
+//	copied_snapshot.go                     snapshots without snapshot_prepare
 //	work.c, pull.go                        state machines in pull mode
 //	features.go, durable.go                optional features of state machines
 //	kv.c, kv.go, kv_machine.go             state machines on the library's key-value store

@@ -422,6 +422,24 @@ static oar_status other_restore(void *machine, oar_reader *reader) {
     memcpy(machine, bytes, sizeof(long));
     return OAR_OK;
 }
+static oar_status write_live_state(void *machine, void *prepared, oar_writer *writer) {
+    CHECK(prepared == NULL);
+    return oar_writer_write(writer, machine, sizeof(long));
+}
+
+static void machine_without_snapshot_prepare_passes(void) {
+    pthread_t self = pthread_self();
+    const oar_state_machine m = {
+        .struct_size = sizeof m, .apply = other_apply, .query = other_query, .snapshot_write = write_live_state,
+        .restore = other_restore, .destroy = free,
+    };
+    const oar_check_options o = {
+        .struct_size = sizeof o, .flags = OAR_CHECK_SNAPSHOTS_UNCHECKED | OAR_CHECK_SERVER_THREADS, .machine = &m,
+        .machine_new = other_new, .user_data = &self, .commands = 50, .clusters = 1,
+    };
+    OK(oar_sim_run(&o, NULL));
+}
+
 static void *check_thread(void *unused) {
     pthread_t self = pthread_self();
     oar_state_machine m = {
@@ -565,6 +583,7 @@ const struct test check_tests[] = {
     TEST(check, cluster_finding_has_seed_and_trace),
     TEST(check, callback_can_abort_the_check),
     TEST(check, misuse_is_rejected),
+    TEST(check, machine_without_snapshot_prepare_passes),
     TEST(check, checks_can_run_concurrently),
     {NULL, NULL},
 };

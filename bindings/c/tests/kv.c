@@ -150,7 +150,12 @@ static void random_call(bool writes, int depth) {
     if (rand_r(&seed) % 2 == 0) OK(oar_kv_release(before));
 }
 
-/* Makes random calls, and returns the command as its result. */
+static char large[OAR_KV_BYTES_MAX + 1];
+
+static oar_status put_too_much(void) { return oar_kv_put("a", 1, large, sizeof large); }
+static bool fails_for_size(size_t command_len) { return command_len % 7 == 3; }
+
+/* Makes random calls, and returns the command as its result. Some commands end with a value that is too large. */
 static oar_status apply_at_random(void *unused, const oar_entry *entries, size_t count, oar_results *results) {
     (void)unused;
     CHECK(count == 1);
@@ -159,6 +164,13 @@ static oar_status apply_at_random(void *unused, const oar_entry *entries, size_t
     if (rand_r(&seed) % 4 == 0) {
         model = before_command;
         OK(oar_kv_rollback());
+    }
+    if (rand_r(&seed) % 4 == 0) IS(put_too_much(), OAR_ERR_TOO_LARGE); /* An error that apply handles undoes nothing. */
+    if (fails_for_size(entries->command_len)) {
+        model = before_command;
+        OK(oar_results_add(results, "lost", 4));
+        const oar_status status = put_too_much();
+        return rand_r(&seed) % 2 == 0 ? status : oar_fail(oar_last_error());
     }
     return entries->command_len == 0 ? OAR_OK : oar_results_add(results, entries->command, entries->command_len);
 }
@@ -174,8 +186,9 @@ static void propose_at_once(unsigned *from, int count) {
     for (int i = 0; i < count; i++) {
         void *result;
         size_t len;
-        OK(oar_call_wait(calls[i], WAIT_MAX, &result, &len));
-        CHECK(equal(commands[i], result, len));
+        const bool fails = fails_for_size(commands[i].len);
+        IS(oar_call_wait(calls[i], WAIT_MAX, &result, &len), fails ? OAR_ERR_TOO_LARGE : OAR_OK);
+        CHECK(fails || equal(commands[i], result, len));
         oar_free(result);
         OK(oar_call_free(calls[i]));
     }
@@ -304,8 +317,6 @@ static void restore_from_snapshot(void) {
     restart(&stepping, NULL);
 }
 
-static char large[OAR_KV_BYTES_MAX + 1];
-
 static oar_status put_extremes(void) {
     IS(oar_kv_put("a", 1, large, sizeof large), OAR_ERR_TOO_LARGE);
     IS(oar_kv_put(large, sizeof large, "a", 1), OAR_ERR_TOO_LARGE);
@@ -329,8 +340,6 @@ static void slow_extreme_sizes_survive_a_restore(void) {
     finish();
 }
 
-static oar_status put_too_much(void) { return oar_kv_put("a", 1, large, sizeof large); }
-
 static oar_status visit_with_too_much(void *unused, const void *key, size_t key_len, const void *value, size_t len) {
     (void)unused, (void)key, (void)key_len, (void)value, (void)len;
     return put_too_much();
@@ -338,14 +347,44 @@ static oar_status visit_with_too_much(void *unused, const void *key, size_t key_
 
 static oar_status put_too_much_in_a_scan(void) { return oar_kv_scan(NULL, 0, NULL, 0, visit_with_too_much, NULL); }
 
-static void returned_status_stops_the_server_with_its_explanation(void) {
-    oar_status (*const commands[])(void) = {put_too_much, put_too_much_in_a_scan};
-    for (int i = 0; i < 2; i++) {
+static void value_above_the_limit_fails_its_command_and_each_retry(void) {
+    oar_propose_options once = {.struct_size = sizeof once, .sequence = 1};
+    oar_client *client;
+    restart(&stepping, NULL);
+    OK(in_apply(put_a));
+    OK(oar_session_open(server, 0, WAIT_MAX, &once.session));
+    OK(oar_client_open(config, NULL, &client));
+    step = put_too_much_in_a_scan;
+    FAILS_WITH(oar_client_propose(client, NULL, NULL, 0, WAIT_MAX, NULL, NULL), OAR_ERR_TOO_LARGE, "limit of 16 MiB");
+    CHECK(last_class_bits() == 0);
+    FAILS_WITH(oar_propose(server, &once, NULL, 0, WAIT_MAX, NULL, NULL), OAR_ERR_TOO_LARGE, "limit of 16 MiB");
+    step = has_a;
+    OK(oar_client_propose(client, NULL, NULL, 0, WAIT_MAX, NULL, NULL));
+    OK(oar_client_free(client));
+    restore_from_snapshot();
+    FAILS_WITH(oar_propose(server, &once, NULL, 0, WAIT_MAX, NULL, NULL), OAR_ERR_TOO_LARGE, "limit of 16 MiB");
+    finish();
+}
+
+static oar_status return_too_large(void) { return OAR_ERR_TOO_LARGE; }
+static oar_status fail_after_too_much(void) { return put_too_much() == OAR_OK ? OAR_OK : oar_fail("on fire"); }
+
+static oar_status misuse_after_too_much(void) {
+    const oar_status status = put_too_much();
+    IS(oar_kv_put("b", 1, NULL, 1), OAR_ERR_ARGUMENT);
+    return status;
+}
+
+/* These failures may be those of one server, which must not skip a command that the others execute. */
+static void other_failures_near_the_limit_stop_the_server(void) {
+    oar_status (*const commands[])(void) = {return_too_large, fail_after_too_much, misuse_after_too_much};
+    const char *const says[] = {"apply returned 11 (OAR_ERR_TOO_LARGE)", "on fire", "value is NULL"};
+    for (int i = 0; i < 3; i++) {
         step = put_a;
         restart(&stepping, NULL);
-        OK(in_apply(put_a));
-        FAILS_WITH(in_apply(commands[i]), OAR_ERR_UNKNOWN, "apply returned 11 (OAR_ERR_TOO_LARGE): oar_kv_");
-        FAILS_WITH(oar_server_wait_stopped(server, WAIT_MAX), OAR_ERR_FENCED, "oar_kv_put: the key has 1 bytes and the value 16777217");
+        FAILS_WITH(in_apply(put_too_much), OAR_ERR_TOO_LARGE, "undone");
+        FAILS_WITH(in_apply(commands[i]), OAR_ERR_UNKNOWN, says[i]);
+        FAILS_WITH(oar_server_wait_stopped(server, WAIT_MAX), OAR_ERR_FENCED, says[i]);
     }
     finish();
 }
@@ -663,7 +702,8 @@ const struct test kv_tests[] = {
     TEST(kv, misuse_gives_errors_and_changes_nothing),
     TEST(kv, failed_command_stores_nothing),
     TEST(kv, slow_extreme_sizes_survive_a_restore),
-    TEST(kv, returned_status_stops_the_server_with_its_explanation),
+    TEST(kv, value_above_the_limit_fails_its_command_and_each_retry),
+    TEST(kv, other_failures_near_the_limit_stop_the_server),
     TEST(kv, unrelated_failure_is_no_explanation),
     TEST(kv, command_that_ignores_damage_is_not_committed),
     TEST(kv, damage_in_query_stops_the_replica),

@@ -1,10 +1,12 @@
 /* The test of the library's key-value store. tests.cpp includes this file after its helpers. */
 
-/* A command adds a name, or removes it if it exists. One name is banned. A query lists two names, from the given one up to "x". */
+/* A command adds a name, or removes it if it exists. One name is banned, and one brings too much. A query lists two
+ * names, from the given one up to "x". */
 class Guests : public oarlock::KvMachine {
     std::string apply(const oarlock::Entry &entry) override {
         if (!oarlock::kv::get(entry.command)) {
             oarlock::kv::put(entry.command, "");
+            if (entry.command == "bulky") oarlock::kv::put("luggage", std::string(OAR_KV_BYTES_MAX + 1, 'x'));
             if (entry.command != "banned") return "came";
             oarlock::kv::rollback();
             return "sent away";
@@ -31,6 +33,7 @@ static void kv_machine_keeps_its_keys_on_disk() {
         first.wait_ready(wait_max);
         for (const char *name : {"d", "c", "b", "a", "throw", "w", "x"}) CHECK(first.propose(name, wait_max) == "came");
         CHECK(first.propose("banned", wait_max) == "sent away");
+        expect_error([&] { (void)first.propose("bulky", wait_max); }, OAR_ERR_TOO_LARGE);
         CHECK(first.propose("b", wait_max) == "left");
     }
     CHECK(std::filesystem::exists(node.data_dir + "/kv-state"));
