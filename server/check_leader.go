@@ -201,7 +201,8 @@ func (l *checkLeader) startRound(now time.Duration, call *checkCall, hash bool) 
 	round := &checkRound{call: call, startedAt: now}
 	round.request = wire.CheckRequest{ID: wire.CheckID{Term: r.term, Sequence: l.sequence}, Index: r.tail.Next - 1, Hash: hash}
 	if call != nil {
-		round.request.Action = call.action
+		_, isUnread := call.done.(unreadResult)
+		round.request.Action, round.request.HashSnapshot = call.action, !isUnread && !l.isAlone()
 	}
 	for _, m := range r.membership.Members() {
 		if compare.ReplicaOf(m) != r.checks.self {

@@ -266,27 +266,7 @@ func (c *stateChecks) observe(now time.Duration, own *ownCheck) {
 			finish(now)
 		}
 	})
-	if own.request.Action == CheckSave {
-		c.saveForComparison(own)
-	}
-}
-
-// saveForComparison saves the state at the index of a check, in place of the previously saved one.
-func (c *stateChecks) saveForComparison(own *ownCheck) {
-	r := c.r
-	if r.snapshots.savingState || r.snapshots.running {
-		own.report.SaveError, own.report.Retry = "it is writing another snapshot; try again", true
-		return
-	}
-	own.jobs++
-	r.snapshots.saveState(savedGroup(r.group.ID), func(now time.Duration, index raft.Index, err error) {
-		own.jobs--
-		own.report.Saved = err == nil && index == own.request.Index
-		if err != nil {
-			own.report.SaveError = err.Error()
-		}
-		c.sendReportIfReady(now, own)
-	})
+	c.examineSnapshot(own)
 }
 
 func (c *stateChecks) recordObservation(own *ownCheck, o apply.Observation) {

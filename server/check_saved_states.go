@@ -3,6 +3,7 @@ package server
 import (
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"time"
 
@@ -25,7 +26,8 @@ func savedGroup(group raft.GroupID) raft.GroupID { return ^group }
 func keptGroup(group raft.GroupID) raft.GroupID { return ^group ^ 1<<62 }
 
 // saveState captures the state after the entries that were dispatched so far, and stores it under another group id.
-func (s *snapshotter) saveState(under raft.GroupID, finish func(now time.Duration, index raft.Index, err error)) {
+// stateCopy also receives the state machine's bytes, unless it is nil.
+func (s *snapshotter) saveState(under raft.GroupID, stateCopy io.Writer, finish func(now time.Duration, index raft.Index, err error)) {
 	r := s.r
 	applier, log := r.applier, r.shared.options.Log
 	write := &writeJob{ctx: r.ctx, snapshots: r.shared.options.Snapshots, space: r.shared.space}
@@ -50,7 +52,7 @@ func (s *snapshotter) saveState(under raft.GroupID, finish func(now time.Duratio
 		if err != nil {
 			return err
 		}
-		write.image.Meta.Group = under
+		write.image.Meta.Group, write.image.StateCopy = under, stateCopy
 		write.Step()
 		return errors.Join(write.err, write.retryableErr)
 	}

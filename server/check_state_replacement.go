@@ -231,7 +231,7 @@ func (s *stateReplacement) keepStateBeforeInstall(now time.Duration, j *fetchJob
 		return true
 	case !r.snapshots.savingState && !r.snapshots.running:
 		*k = keptState{fetch: j}
-		r.snapshots.saveState(keptGroup(r.group.ID), func(_ time.Duration, index raft.Index, err error) {
+		r.snapshots.saveState(keptGroup(r.group.ID), nil, func(_ time.Duration, index raft.Index, err error) {
 			*k = keptState{fetch: j, done: true, index: index, err: err}
 		})
 	}

@@ -73,7 +73,7 @@ func (s *snapshotter) startOnDemand(now time.Duration) {
 	switch {
 	case len(s.nextCalls) > 0 && s.needsRecoveryFile():
 		s.currentCalls, s.nextCalls, d.syncDue = s.nextCalls, nil, true
-		s.saveState(apply.RecoveryGroup(r.group.ID), func(_ time.Duration, _ raft.Index, err error) { s.answerCalls(err) })
+		s.saveState(apply.RecoveryGroup(r.group.ID), nil, func(_ time.Duration, _ raft.Index, err error) { s.answerCalls(err) })
 	case forMember || len(s.nextCalls) > 0:
 		s.paced, s.routine = !forMember && allPaced(s.nextCalls), false
 		s.currentCalls, s.nextCalls = s.nextCalls, nil

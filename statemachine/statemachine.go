@@ -125,8 +125,9 @@ type Identified interface {
 }
 
 // Hasher is an optional interface for a state machine that can compute a hash of its state. Two state machines that
-// have executed the same entries must return the same hash. Package smtest and sim.Check use it to compare states;
-// without it, they compare the bytes of snapshots. StateHash is called between commands, on the goroutine of Apply.
+// have executed the same entries must return the same hash. State checks, package smtest and sim.Check use it to compare
+// states; without it, they compare the bytes of snapshots. StateHash is called between commands, on the goroutine of
+// Apply.
 type Hasher interface {
 	StateHash() uint64
 }

@@ -49,7 +49,7 @@ func newVerify() *cobra.Command {
 	})
 	c.Long = "Compares the replicas of every group at one log entry. The exit status is 0 if every member was compared\n" +
 		"and nothing differs, 1 if replicas differ, and 5 if none differ but some member was not compared.\n" +
-		"If the state machine has no state hash, only the results of commands are compared."
+		"Without a state hash, a member counts as compared only if its snapshot equals that of the others."
 	c.Flags().BoolVar(&dismiss, "dismiss", false, "first end the reports of past differences, which no later check can end")
 	return c
 }
@@ -87,15 +87,15 @@ type differenceView struct {
 type comparison string
 
 const (
-	comparedStates  comparison = "states"
-	comparedResults comparison = "results"
-	comparedNothing comparison = "nothing"
+	comparedStates    comparison = "states"
+	comparedSnapshots comparison = "snapshots"
+	comparedNothing   comparison = "nothing"
 )
 
 var comparisonTexts = map[comparison]string{
-	comparedStates:  "compared the state hashes",
-	comparedResults: "compared only the results of commands; the states may differ, because the state machine has no state hash",
-	comparedNothing: "compared nothing, because there is only one replica",
+	comparedStates:    "compared the state hashes",
+	comparedSnapshots: "compared the snapshots",
+	comparedNothing:   "compared nothing, because there is only one replica",
 }
 
 func comparisonOf(r client.CheckResult) comparison {
@@ -107,7 +107,7 @@ func comparisonOf(r client.CheckResult) comparison {
 	case r.Replicas[i].Hashed:
 		return comparedStates
 	}
-	return comparedResults
+	return comparedSnapshots
 }
 
 func newCheckView(group raft.GroupID, r client.CheckResult) checkView {

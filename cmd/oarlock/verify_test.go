@@ -56,9 +56,10 @@ func TestVerifySaysWhatItHasCompared(t *testing.T) {
 	t.Parallel()
 	type unhashed struct{ statemachine.StateMachine }
 	for compared, machines := range map[comparison][]statemachine.StateMachine{
-		"states":  {&clockCounter{}, &clockCounter{}},
-		"results": {unhashed{&clockCounter{}}, unhashed{&clockCounter{state: [2]uint64{7}}}},
-		"nothing": {&clockCounter{}},
+		"states":    {&clockCounter{}, &clockCounter{}},
+		"snapshots": {unhashed{&clockCounter{}}, unhashed{&clockCounter{}}},
+		"":          {unhashed{&clockCounter{}}, unhashed{&clockCounter{state: [2]uint64{7}}}},
+		"nothing":   {&clockCounter{}},
 	} {
 		t.Run(string(compared), func(t *testing.T) {
 			t.Parallel()
@@ -72,6 +73,13 @@ func TestVerifySaysWhatItHasCompared(t *testing.T) {
 			oarlock(t, "member", "wait", c.path).succeeds(t)
 			_, err := c.connect().Propose(t.Context(), []byte("count"))
 			require.NoError(t, err)
+			if compared == "" {
+				unequal := oarlock(t, "verify", c.path)
+				unequal.fails(t, exitNoResult, "not every member was compared")
+				require.Contains(t, unequal.stdout, "not_compared: its state machine has no state hash, and its snapshot differs")
+				oarlock(t, "status", c.path).succeeds(t)
+				return
+			}
 			require.Contains(t, oarlock(t, "verify", c.path).succeeds(t), ": agrees\n  "+comparisonTexts[compared]+"\n")
 			require.Regexp(t, `"agrees": ?true,\s*"compared": ?"`+string(compared), oarlock(t, "verify", c.path, "--json").succeeds(t))
 		})

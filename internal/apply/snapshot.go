@@ -18,6 +18,8 @@ type Image struct {
 	Meta raft.SnapshotMeta // the snapshot's metadata, still without Size and Checksum
 	// StateBytes is the number of bytes that the state machine has written. Write sets it.
 	StateBytes int64
+	// StateCopy also receives those bytes, unless it is nil.
+	StateCopy io.Writer
 
 	applied  wire.Applied
 	sessions []SessionImage
@@ -76,7 +78,11 @@ func (m *Image) Write(ctx context.Context, to io.Writer) error {
 		return err
 	}
 	headerBytes := int64(flushed) + int64(buffered.Buffered())
-	if _, err := m.state.WriteTo(buffered); err != nil {
+	var stateTo io.Writer = buffered
+	if m.StateCopy != nil {
+		stateTo = io.MultiWriter(buffered, m.StateCopy)
+	}
+	if _, err := m.state.WriteTo(stateTo); err != nil {
 		return err
 	}
 	m.StateBytes = int64(flushed) + int64(buffered.Buffered()) - headerBytes

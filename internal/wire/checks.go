@@ -97,7 +97,7 @@ type CheckOutcome string
 // The values of CheckOutcome.
 const (
 	// OutcomeAgrees means that the replica is not listed as differing, and that its state hash equals that of another replica. For
-	// a state machine without a state hash, its results were compared instead. The only member of a group also agrees.
+	// a state machine without a state hash, their snapshots are equal instead. The only member of a group also agrees.
 	OutcomeAgrees CheckOutcome = "agrees"
 	// OutcomeDiffers means that a Difference lists the replica as differing.
 	OutcomeDiffers CheckOutcome = "differs"
@@ -118,6 +118,8 @@ type ReplicaCheck struct {
 	Hashed      bool   `msgpack:"hashed"` // StateHash is set
 	StateHash   uint64 `msgpack:"state_hash"`
 	Quarantined bool   `msgpack:"quarantined"` // the replica is quarantined after this check
+	// SnapshotHash is a hash of the replica's snapshot if its state machine has no state hash. It is zero if there is none.
+	SnapshotHash uint64 `json:",omitempty" msgpack:"snapshot_hash,omitempty"`
 
 	Saved     bool   `msgpack:"saved"`      // with CheckSave: the server holds its state at the checked index
 	SaveError string `msgpack:"save_error"` // with CheckSave: why a server that answered has not saved its state
@@ -132,8 +134,8 @@ type CheckResult struct {
 	Unchecked []string `json:",omitempty" msgpack:"unchecked,omitempty"`
 }
 
-// Agrees reports whether every member was compared and there is no difference. It is false for the zero value,
-// which comes with an error. If ReplicaCheck.Hashed is false, only results were compared, and the states may differ.
+// Agrees reports whether the state of every member was compared and there is no difference. It is false for the zero value,
+// which comes with an error. Without a state hash, it is true only if the snapshots are equal byte for byte.
 func (r CheckResult) Agrees() bool {
 	for _, one := range r.Replicas {
 		if one.Outcome != OutcomeAgrees || one.Quarantined {

@@ -98,10 +98,15 @@ type checkedGroup struct {
 	random  *rand.Rand
 	world   *replicatest.World
 	servers []*checkedServer
+	wrap    func(*sumMachine) statemachine.StateMachine
 }
 
 func newCheckedGroup(t *testing.T, seed uint64) *checkedGroup {
-	g := &checkedGroup{t: t, random: rand.New(rand.NewPCG(seed, 3)), world: replicatest.New(seed)}
+	return newWrappedGroup(t, seed, func(m *sumMachine) statemachine.StateMachine { return m })
+}
+
+func newWrappedGroup(t *testing.T, seed uint64, wrap func(*sumMachine) statemachine.StateMachine) *checkedGroup {
+	g := &checkedGroup{t: t, random: rand.New(rand.NewPCG(seed, 3)), world: replicatest.New(seed), wrap: wrap}
 	g.world.Loss, g.world.Repeat = 0.1*g.random.Float64(), 0.1*g.random.Float64()
 	var founders []raft.Member
 	for id := range raft.ServerID(3 + 2*(seed%2)) {
@@ -125,7 +130,7 @@ func newCheckedGroup(t *testing.T, seed uint64) *checkedGroup {
 
 func (g *checkedGroup) start(s *checkedServer, m *sumMachine) {
 	var err error
-	s.machine, s.options.Group.StateMachine = m, m
+	s.machine, s.options.Group.StateMachine = m, g.wrap(m)
 	s.Member, err = g.world.Start(s.options)
 	require.NoError(g.t, err)
 }

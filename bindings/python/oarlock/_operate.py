@@ -91,7 +91,7 @@ class CheckResult(NamedTuple):
     """The result of ``Client.verify``."""
 
     agrees: bool
-    """Whether every member was compared and nothing differs."""
+    """Whether every member's state was compared and nothing differs. Without a state hash, that needs equal snapshots."""
     index: int  # type: ignore[assignment]  # The field deliberately hides tuple.index.
     """The entry after which the replicas were compared."""
     replicas: tuple[ReplicaCheck, ...]

@@ -404,6 +404,7 @@ func (f *Findings) Result(check *wire.CheckRequest, m raft.Membership) wire.Chec
 			one.Outcome, one.Reason = wire.OutcomeNoAnswer, "it has stopped, is unreachable or far behind, or its version of oarlock has no state checks"
 		} else {
 			one.Build, one.Hashed, one.StateHash, one.Saved, one.SaveError = r.Build, r.Hashed, r.StateHash, r.Saved, r.SaveError
+			one.SnapshotHash = r.SnapshotHash
 			result.Unchecked = append(result.Unchecked, r.Unchecked...)
 			v := VerdictFor(r, check.Reports, m)
 			// The report describes the replica before this check's verdict.
@@ -450,22 +451,35 @@ func outcomeOf(own *wire.CheckReport, reports []wire.CheckReport, differences []
 		return wire.OutcomeAgrees, ""
 	case examined == 1:
 		return wire.OutcomeNotCompared, "no other replica has reported its state"
+	case !own.Hashed:
+		return wire.OutcomeNotCompared, "its state machine has no state hash, and " + whyNoEqualSnapshot(own, reports)
 	case sameBuild < examined:
 		return wire.OutcomeNotCompared, "it runs another build, and no schema or declared version makes the states comparable"
 	}
-	return wire.OutcomeNotCompared, "its state machine has no state hash, and it shares no comparable range of results with the others"
+	return wire.OutcomeNotCompared, "no other replica has reported a state hash"
+}
+
+func whyNoEqualSnapshot(own *wire.CheckReport, reports []wire.CheckReport) string {
+	hasOtherSnapshot := func(r wire.CheckReport) bool { return r.SnapshotHash != 0 && r.SnapshotHash != own.SnapshotHash }
+	switch {
+	case own.SnapshotError != "":
+		return "no snapshot was taken: " + own.SnapshotError
+	case own.SnapshotHash == 0:
+		return "its release of oarlock compares no snapshots"
+	case slices.ContainsFunc(reports, hasOtherSnapshot):
+		return "its snapshot differs from another replica's, which equal states can cause too: add a state hash, or compare " +
+			"the states with `oarlock state save`"
+	}
+	return "no other replica has taken a snapshot to compare"
 }
 
 // ComparedWith returns the given report and all that were compared with it: by their state hashes or, if the state
-// machine has none, by their results.
+// machine has none, by an equal snapshot. Equal results say nothing about the states.
 func ComparedWith(a *wire.CheckReport, reports []wire.CheckReport) (set []*wire.CheckReport) {
 	for i := range reports {
 		b := &reports[i]
-		compared := a == b || SameState(a, b) || differentState(a, b)
-		if !a.Hashed && !b.Hashed {
-			resultRanges(a, b, func(_, _ raft.Index, _ bool) { compared = true })
-		}
-		if compared {
+		isSameSnapshot := a.SnapshotHash != 0 && a.SnapshotHash == b.SnapshotHash
+		if a == b || SameState(a, b) || differentState(a, b) || isSameSnapshot {
 			set = append(set, b)
 		}
 	}
