@@ -8,6 +8,7 @@ from typing import Any
 
 from ._abi_types import C_TYPES, HANDLE, HANDLE_OUT, TEXT_OUT, ClientOptions, SizedStruct, struct_fields
 
+MACHINE_BATCHES = 8
 CLUSTER_PULL = 1
 CHECK_SNAPSHOTS_VARY = 1
 CHECK_SNAPSHOTS_UNCHECKED = 2
@@ -66,7 +67,7 @@ class Vtable(SizedStruct):
 
 def new_vtable(callbacks: dict[str, Callable[..., Any]], declaration: Any) -> Vtable:
     """Returns an oar_state_machine, which keeps its function pointers alive."""
-    return Vtable(declaration=declaration, **{name: CALLBACKS[name](call) for name, call in callbacks.items()})
+    return Vtable(flags=MACHINE_BATCHES, declaration=declaration, **{name: CALLBACKS[name](call) for name, call in callbacks.items()})
 
 
 def run_check(
