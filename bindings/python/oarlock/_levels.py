@@ -42,6 +42,12 @@ class LevelRules:
 
         # A call finds the decimal context, and the other context variables, as earlier calls have left them.
         self.keeps_context = level < 3
+        # The caches of attrs count as attributes, and looking at an object computes each of its cached properties.
+        self.stores_caches_of_attrs = level < 3
+        # A restore turns a time zone that pydantic has parsed into a datetime.timezone, which prints differently.
+        self.converts_parsed_zones = level < 3
+        # Snapshots and hashes have the value of an enum that no annotation names, although auto() may renumber it.
+        self.stores_enum_values = level < 3
 
 
 RULES = tuple(LevelRules(level) for level in range(LEVEL_MAX + 1))

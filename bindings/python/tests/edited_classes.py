@@ -80,7 +80,7 @@ _STAGES = "[]", "X = [*X[-2:], Stage['PAID' if n == 1 else 'SENT']]", "[stage.na
 _LINES = "[]", "X = [*X[-2:], Account(n), Rebate(n)]", "exact(X)"
 # A risky edit turns the first shape of a pair into the second. Its report must match the pattern.
 RISKS = {
-    "loose enum": (Shape("list", *_STAGES), Shape("list", *_STAGES), "no annotation names that enum"),
+    "loose enum": (Shape("list", *_STAGES), Shape("list", *_STAGES), None),
     "enum": (Shape("list[Stage]", *_STAGES), Shape("list[Stage]", *_STAGES), None),
     "misfit": (Shape("list", *_LINES), Shape("list[Account]", *_LINES), "with the annotations of this program.*Rebate"),
     "fit": (Shape("list", *_LINES), Shape("list[Union[Account, Rebate]]", *_LINES), None),

@@ -9,6 +9,7 @@ import decimal
 import functools
 import random
 import re
+import sys
 
 import pydantic
 from generated_classes import SCALARS, Member, Program, Record, random_root
@@ -163,6 +164,8 @@ def execute(replica, index: int, command: bytes):
 
 
 def print_history(seeds: int, domain: bool) -> None:
+    if sent_values := sys.modules.get("oarlock._classes._sent_values"):  # Logs also have the calls that today's callers refuse.
+        sent_values._require_whole = lambda *_: None
     for seed in range(seeds):
         calls = Calls(seed, domain and seed % 2 == 1)
         replicas = [calls.replica(level) for level in (0, 1, 2)]

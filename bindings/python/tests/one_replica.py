@@ -11,8 +11,6 @@ import re
 import threading
 
 import oarlock
-from oarlock._classes._refusals import Refusals
-from oarlock._classes._replicated import get_model
 from oarlock._locks import Mutex
 from oarlock._msgpack import unpack
 from oarlock._simulated_calls import call_generator
@@ -47,7 +45,8 @@ def marked(kind):
         *reasons, advice = str(error).split(".\n")
         if (mark := re.search(r"unchecked=(\[.*\])", advice)) is None:
             raise
-        get_model(kind).refusals = Refusals(kind, json.loads(mark[1]))
+        model = kind.__oarlock_model__  # Earlier releases import this file too, so it cannot import the class Refusals.
+        model.refusals = type(model.refusals)(kind, json.loads(mark[1]))
         return reasons
     return []
 

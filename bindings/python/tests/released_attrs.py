@@ -13,7 +13,7 @@ import warnings
 from typing import Any, Optional
 
 import attrs
-from one_replica import announce, snapshot_of, start
+from one_replica import announce, marked, snapshot_of, start
 
 import oarlock
 from oarlock._msgpack import pack
@@ -82,9 +82,8 @@ _children: dict[int, type] = {}
 def replica_of(kind: Any) -> oarlock.Replica:
     """Also lets snapshots find the subclass of this release by its name."""
     globals()["Child"] = _children[id(kind)]
-    with warnings.catch_warnings():
-        warnings.filterwarnings("ignore", ".* fails once it holds a Child")
-        return oarlock.Replica(kind)
+    marked(kind)  # A result declares only the base of Child.
+    return oarlock.Replica(kind)
 
 
 def execute(replica: oarlock.Replica, method: str, **arguments: Any) -> bytes:

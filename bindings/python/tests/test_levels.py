@@ -24,7 +24,7 @@ from oarlock._running import running
 from oarlock.collections import Dict
 
 # The classes have these faults on purpose.
-pytestmark = pytest.mark.filterwarnings("ignore:.*(holds a set|Ledger.by_size|holds a value of type (Box|Member)):RuntimeWarning")
+pytestmark = pytest.mark.filterwarnings("ignore:.*(holds a set|holds a value of type (Box|Member)):RuntimeWarning")
 
 HOUSE_RULES = ["quiet"]
 parsed_time = functools.partial(pydantic.TypeAdapter(datetime.datetime).validate_python, "2030-01-01T12:00:00+02:00")
@@ -49,7 +49,7 @@ class Wing:
         """An atomic class with local attributes needs such a method."""
 
 
-@oarlock.replicated(atomic=True, local=["by_name", "listeners", "label", "Wing.bell"])
+@oarlock.replicated(atomic=True, local=["by_name", "listeners", "label", "Wing.bell"], unchecked=["look"])
 @dataclass
 class Hotel:
     guests: list[Guest] = field(default_factory=list)
@@ -251,7 +251,7 @@ def test_the_reload_keeps_the_object_and_what_the_program_has_attached(is_wrappe
     assert "keeps its objects" not in caplog.text
 
 
-@oarlock.replicated(local=["handlers", "total", "_text", "by_size"])
+@oarlock.replicated(local=["handlers", "total", "_text", "by_size"], unchecked=["by_size"])
 class Ledger:
     def __init__(self):
         self.amounts: list[list[int]] = []

@@ -7,6 +7,7 @@ import collections
 import contextlib
 import dataclasses
 import importlib
+import functools
 import io
 import shutil
 import sys
@@ -20,13 +21,18 @@ import attr
 import attrs
 import pydantic
 import pytest
+import test_replicated_outside
 from conftest import SEED
-from one_replica import OneReplica, holder, snapshot_of, start
+from one_replica import OneReplica, holder, marked, snapshot_of, start, upgraded
 from released_attrs import execute, releases_of, replica_of
+from test_replicated_mistakes import desk
 
 import oarlock
 import oarlock.testing
+from oarlock._running import following
 from oarlock.collections import Set
+
+load = test_replicated_outside.load
 
 
 @contextlib.contextmanager
@@ -222,11 +228,31 @@ UNUSABLE: dict[str, Any] = {
 
 
 @pytest.mark.parametrize("case", UNUSABLE)
-def test_a_default_that_cannot_be_used_causes_one_warning_that_names_the_field(case: str) -> None:
+def test_a_release_waits_if_a_default_cannot_be_used(case: str) -> None:
     new, old, reason = UNUSABLE[case]
     with recorded() as texts:
-        assert activate(rolling_out(new(), old())).added in (0, uuid.UUID(int=0))
-    assert [".added is new" in text and reason in text for text in texts] == [True]
+        client = rolling_out(new(), old())
+        blocker = client.replica._inspection()["schema_blocker"]
+        assert ".added is new" in blocker and reason in blocker and '.added"]' in blocker
+        assert activate(client).added in (0, uuid.UUID(int=0))  # As in the log of a release that did not wait.
+    assert not texts
+
+
+@pytest.mark.parametrize(
+    ("statement", "unchecked", "waits"),
+    [
+        ("account.key = UUID(int=7)", [], False), ("self.accounts[name] = account.model_copy(update={'key': UUID(int=7)})", [], False),
+        ("account.name = name", [], True), ("account.name = name", ["Account.key"], False),
+    ],
+)  # fmt: skip
+def test_a_migration_that_fills_a_field_or_the_mark_ends_the_wait(load: Any, statement: str, unchecked: list[str], waits: bool) -> None:
+    classes, fields = "from uuid import UUID, uuid4\nclass Account(pydantic.BaseModel):\n    name: str\n", "self.accounts: dict[str, Account] = {}"
+    old = oarlock.Replica(load(desk(classes, fields)).Desk)
+    members = f"@oarlock.migration(to=2)\n    def fill(self):\n        for name, account in list(self.accounts.items()): {statement}"
+    classes += "    key: UUID = pydantic.Field(default_factory=uuid4)"
+    new = start(oarlock.Replica(load(desk(classes, fields, options=f"version=2, unchecked={unchecked}", members=members)).Desk), old.schema())
+    new.set_version(1)
+    assert bool(new._inspection()["schema_blocker"]) == waits
 
 
 def test_a_default_that_cannot_be_copied_stays_outside_the_schema() -> None:
@@ -295,10 +321,76 @@ def test_a_property_with_such_keys_stays_outside_the_schema() -> None:
     assert not [item for item in oarlock.Replica(oarlock.replicated(Plane)).schema() if "seats" in item or "Seat" in item]
 
 
-def test_an_attribute_that_is_not_a_field_causes_a_warning_if_it_has_a_default() -> None:
-    with recorded() as texts:
-        holder(list[attr.make_class("Point", {"x": attr.ib(), "y": attr.ib(default=0)}, frozen=True)], [])
-    assert [text.partition(",")[0] for text in texts] == ["Point.y has no annotation"]
+def test_an_attribute_that_is_not_a_field_is_refused_if_it_has_a_default() -> None:
+    kind = holder(list[attr.make_class("Point", {"x": attr.ib(), "y": attr.ib(default=0)}, frozen=True)], [])
+    assert [text.partition(",")[0] for text in marked(kind)] == ["Point.y has no annotation"]
+
+
+@attrs.define
+class Basket:
+    prices: list[int]
+
+    @functools.cached_property
+    def total(self) -> int:
+        return sum(self.prices)
+
+
+@pytest.mark.parametrize("container", [dict, oarlock.Table])
+def test_a_cached_property_in_a_slot_is_neither_computed_nor_stored(container: Any) -> None:
+    class Shop:
+        def __init__(self) -> None:
+            self.baskets = container()
+
+        @oarlock.command
+        def add(self, price: int, pays: bool = False) -> Basket:
+            basket = self.baskets.setdefault(1, Basket([]))
+            basket.prices.append(price)
+            if pays and basket.total > 10:
+                raise ValueError(basket.total)
+            return basket
+
+    Shop.__annotations__ = {"baskets": container[int, Basket]}
+    client = OneReplica(oarlock.replicated(atomic=True)(Shop), "level 3")
+    with client.connect() as shop:
+        shop.add(5)
+        client.restart()
+        pytest.raises(ValueError, shop.add, 6, True).match("11")
+        pytest.raises(ValueError, shop.add, 7, True).match("12")
+        assert shop.add(1, True) == Basket([5, 1])
+    assert b"total" not in client.snapshot()
+
+
+def test_a_group_that_has_a_cached_property_as_a_field_opens_with_the_mark_or_drops_it() -> None:
+    client = OneReplica(holder(list[Basket], [], unchecked=["Basket.total"]), "level 3")
+    assert "state.Value[] field=Total" in client.replica.schema()
+    client.replica.state.value = [Basket([1])]
+    client.restart()
+    with pytest.raises(RuntimeError, match=r'(?s)dropped=\["Basket.total"\].*unchecked=\["Basket.total"\]'):
+        upgraded(client, holder(list[Basket], []))
+    with upgraded(client, holder(list[Basket], [], dropped=["Basket.total"])) as proxy:
+        assert proxy.get() == [Basket([1])]
+
+
+@pytest.mark.parametrize("slots", [True, False])
+@pytest.mark.parametrize("rules", ["finalized", "level 3"])
+def test_a_cached_hash_does_not_outlive_its_process(slots: bool, rules: str) -> None:
+    seat = attrs.frozen(type("Seat", (), {"__annotations__": {"row": str}}), cache_hash=True, slots=slots)
+    client = OneReplica(holder(list[seat], []), rules)
+    client.replica.state.value = [seat("A")]
+    object.__setattr__(client.replica.state.value[0], "_attrs_cached_hash", hash(seat("A")) ^ 1)  # As another process has computed it.
+    with following(client.replica._group):
+        snapshot = client.snapshot()
+    assert (b"cached_hash" in snapshot) == (rules == "finalized")
+    client.restart(snapshot)
+    assert seat("A") in set(client.replica.state.value)
+    if rules == "level 3":
+        with client.connect() as proxy:
+            assert set(proxy.put([seat("B")])) == {seat("B")} == set(client.replica.state.value)
+
+
+def test_a_cached_hash_that_is_a_field_is_refused() -> None:
+    seat = attrs.define(type("Seat", (), {"__annotations__": {"row": str}}), unsafe_hash=True, cache_hash=True)
+    assert ["remove cache_hash" in text for text in marked(holder(list[seat], []))] == [True]
 
 
 def test_a_copy_of_attrs_under_another_name_gives_the_same_schema(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

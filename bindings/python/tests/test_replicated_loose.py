@@ -26,7 +26,6 @@ T = TypeVar("T")
 DAY = datetime.date(2030, 1, 2)
 RULES = ["finalized", "level 1", "legacy"]
 
-pytestmark = pytest.mark.filterwarnings("ignore:the command Hotel.copy returns self")
 
 
 @dataclasses.dataclass(frozen=True)
@@ -55,7 +54,7 @@ class Stranger:
     pass
 
 
-@oarlock.replicated(strict=True)
+@oarlock.replicated(unchecked=["copy"])
 class Hotel:
     def __init__(self):
         self.guests = {}

@@ -1,5 +1,6 @@
 """A caller learns what its values lose on their way, and why a value cannot be sent."""
 
+import contextlib
 import datetime
 import functools
 import threading
@@ -80,7 +81,7 @@ def of_containers(value):
     return value.last.maxlen, value.credit.default_factory()
 
 
-# Each has a type, a value, what a program can observe of it, and a part of any warning.
+# Each has a type, a value, what a program can observe of it, and a part of any error.
 VALUES = [
     (Crate, Crate("fig"), vars, "Crate.fruit"),
     (Crate, Crate(), vars, None),
@@ -90,7 +91,6 @@ VALUES = [
     (Bill, bill_with(events=deque([1])), of_bill, "Bill.events"),
     (Bill, bill_with(remarks=["late"]), of_bill, "Bill.remarks"),
     (Bill, bill_with(later=None), of_bill, "Bill.later"),
-    (list[Bill], [Bill(1)] * 2, lambda bills: bills[0] is bills[1], "the same Bill twice"),
     (list[tuple[int]], [(1,)] * 2, list, None),
     (Window, Window(), of_containers, None),
     (Window, Window(credit=defaultdict(lambda: 7)), of_containers, None),
@@ -104,14 +104,42 @@ VALUES = [
 
 
 @pytest.mark.parametrize(("hint", "value", "observe", "text"), VALUES)
-def test_an_argument_gets_one_warning_if_it_arrives_changed(hint, value, observe, text, caplog):
-    client = OneReplica(holder(Optional[hint], None, local=["Bill.lock"] * (hint is Bill)))
-    with client.connect() as proxy, warnings.catch_warnings(record=True) as caught:  # The filter for errors stays.
-        proxy.put(value=value)
+def test_an_argument_is_refused_if_it_would_arrive_changed(hint, value, observe, text, monkeypatch):
+    kind = holder(Optional[hint], None, local=["Bill.lock"] * (hint is Bill))
+    client = OneReplica(kind)
+    with client.connect() as proxy:
+        for put in (proxy.put, lambda value: proxy.put(value=value)):
+            with pytest.raises(TypeError, match=text) if text else contextlib.nullcontext():
+                put(value)
+        assert len(client.commands) == (0 if text else 2)
+        monkeypatch.setattr(_sent_values, "_require_whole", lambda *_: None)
         proxy.put(value)
     assert (observe(client.replica.state.value) != observe(value)) == (text is not None)
-    assert [(text and text in str(warning.message), warning.filename) for warning in caught] == [(True, __file__)] * (text is not None)
-    assert not caplog.text
+
+
+SUMMER = datetime.datetime(2030, 7, 1, tzinfo=Seasons())
+
+
+@pytest.mark.parametrize(
+    ("hint", "wrap"),
+    [
+        (list[datetime.datetime], lambda time: [datetime.datetime.min] * 2000 + [time]), (dict[datetime.datetime, int], lambda time: {time: 1}),
+        (tuple[int, Union[datetime.datetime, str]], lambda time: (1, time)), (object, lambda time: {"a": [time]}), (object, lambda time: {time: 1}),
+    ],
+)  # fmt: skip
+def test_every_value_inside_an_argument_is_checked_and_the_advice_works(hint, wrap):
+    with OneReplica(holder(Optional[hint], None)).connect() as proxy:
+        for _ in range(3):
+            proxy.put(wrap(SUMMER.astimezone(datetime.timezone.utc)))
+            pytest.raises(TypeError, proxy.put, wrap(SUMMER)).match("astimezone")
+
+
+def test_an_object_that_a_command_gets_twice_gives_one_warning():
+    client, bills = OneReplica(holder(list[Bill], [], local=["Bill.lock"])), [Bill(1)] * 2
+    with client.connect() as proxy, pytest.warns(RuntimeWarning, match="the same Bill twice") as caught:
+        proxy.put(bills)
+        proxy.put(bills)
+    assert [warning.filename for warning in caught] == [__file__]
 
 
 def test_a_result_gets_a_warning_only_for_missing_data():
@@ -157,15 +185,15 @@ def test_the_advice_for_a_stored_attribute_in_a_result_keeps_its_values():
     assert replica.state.users["ada"].address == "ada@example.org"
 
 
-def test_few_calls_are_checked_but_the_first_of_each_class(monkeypatch):
+def test_few_calls_are_searched_for_shared_objects_but_the_first_of_each_class(monkeypatch):
     checked, inside = [], _sent_values._inside
     monkeypatch.setattr(_sent_values, "_inside", lambda t, value: checked.append(value) or inside(t, value))
     encode = get_model(holder(list[Union[int, Crate]], [])).methods["put"].encode_call
     for _ in range(2000):
         encode(([1] * 10,), {})
     assert 10 < len(checked) < 100
-    with pytest.warns(RuntimeWarning, match="Crate.fruit"):
-        encode(([Crate("fig")],), {})
+    with pytest.warns(RuntimeWarning, match="the same Crate"):
+        encode(([Crate()] * 2,), {})
 
 
 def test_the_check_runs_no_constructor_and_no_factory():

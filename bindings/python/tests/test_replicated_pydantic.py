@@ -315,3 +315,14 @@ def test_an_initial_value_with_a_parsed_time_is_converted_as_existing_logs_expec
 
     tariff = OneReplica(holder(Tariff, Tariff(since="2020-01-01T00:00:00+02:00"))).replica.state.value
     assert f"{tariff.since:%Z} {tariff.fee}" == "UTC+02:00 0.0"
+
+
+@pytest.mark.parametrize("text", ["2030-04-15T12:00:00Z", "2030-04-15T12:00:00-03:30"])
+@pytest.mark.parametrize("rules", ["finalized", "level 3"])
+def test_a_parsed_time_prints_alike_after_a_restore_from_level_3(text, rules):
+    parsed = pydantic.TypeAdapter(datetime.datetime).validate_python(text)
+    client = OneReplica(holder(dict[datetime.datetime, list], {}), rules)
+    client.replica.state.value = value = {parsed: [parsed, parsed.timetz(), parsed.astimezone(datetime.timezone.utc)]}
+    client.restart()
+    assert client.replica.state.value == value
+    assert (repr(client.replica.state.value) == repr(value)) == (rules == "level 3")

@@ -326,16 +326,13 @@ def post_office(parcel: type) -> Any:
     return program({"ship": oarlock.command(ship)}, {"parcels": list[parcel]})
 
 
-def test_a_field_with_the_name_of_a_stored_attribute_is_not_advised_and_is_reported() -> None:
+def test_a_field_with_the_name_of_a_stored_attribute_is_not_advised_and_is_refused() -> None:
     client = OneReplica(post_office(Parcel))
     with client.connect() as office, pytest.raises(TypeError, match="lose it: add a field with a new name"):
         office.ship()
     assert b"lose it: add `self.code = ...` to __init__" in client.propose(client.commands[0])
-    with pytest.warns(RuntimeWarning, match="code is new"):
+    with pytest.raises(TypeError, match="TrackedParcel.code is new .* in 2 of its objects"):
         upgraded(client, post_office(TrackedParcel))
-    (note,) = client.replica._inspection()["notes"]
-    assert "TrackedParcel.code is new" in note
-    assert "in 2 of its objects" in note
 
 
 @dataclasses.dataclass
@@ -344,7 +341,7 @@ class Stamp:
     code: str = ""
 
 
-def test_a_simulation_lists_a_field_with_the_name_of_a_stored_attribute() -> None:
+def test_a_simulation_fails_for_a_field_with_the_name_of_a_stored_attribute() -> None:
     def release(cls: type) -> Any:
         def add(self: Any) -> None:
             self.items.append(cls(1))
@@ -352,6 +349,5 @@ def test_a_simulation_lists_a_field_with_the_name_of_a_stored_attribute() -> Non
 
         return program({"add": oarlock.command(add)}, {"items": list[cls]})
 
-    with pytest.warns(RuntimeWarning, match="code is new"):
-        report = simulate_calls(release(Stamp), previous=release(Card), clusters=0, commands=10)
-    assert len([text for text in report.unchecked if "Stamp.code is new" in text]) == 1
+    with pytest.raises(oarlock.testing.CheckFailed, match="Stamp.code is new"):
+        simulate_calls(release(Stamp), previous=release(Card), clusters=0, commands=10)

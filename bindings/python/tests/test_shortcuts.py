@@ -158,7 +158,8 @@ def test_readers_agree_with_the_general_code_on_generated_types(seed):
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.usefixtures("recwarn")  # Some values lose an attribute.
-def test_writers_agree_with_the_converters_on_generated_types(seed):
+def test_writers_agree_with_the_converters_on_generated_types(seed, monkeypatch):
+    monkeypatch.setattr(oarlock._classes._sent_values, "_require_whole", lambda *_: None)  # It runs after either of them.
     def general(method, value):
         return pack({"Method": method.name, "Args": {"Value": encoder(method.arguments["value"].type, True)(value), "Count": 1}})
 
@@ -242,17 +243,21 @@ def spoil(rng, program, value):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_generated_argument_gets_a_warning_exactly_if_it_arrives_changed(seed):
+def test_a_generated_argument_is_refused_or_gets_a_warning_exactly_if_it_would_arrive_changed(seed, monkeypatch):
     calls = Calls(seed, domain=seed % 2 == 1)
     program, methods, outcomes = calls.program, get_model(calls.kind).methods, set()
     for step in range(80):
         number = step % len(calls.shapes)
         method, value = methods[f"put{number}"], program.value(calls.shapes[number], str(step), 0)
         spoil(calls.rng, program, value)
-        with warnings.catch_warnings(record=True) as caught:  # Add a new check, because each shows a warning only once.
+        with warnings.catch_warnings(record=True):
+            is_refused = "would lose" in outcome(method.encode_call, (value,), {})
+        with monkeypatch.context() as patch, warnings.catch_warnings(record=True) as caught:
+            patch.setattr(oarlock._classes._sent_values, "_require_whole", lambda *_: None)
+            # Add a new check, because each shows a warning only once.
             call = checking_calls(method.encode_call, method.arguments, True)((value,), {})
         is_changed = program.describe(method.decode_arguments(unpack(call)["Args"])["value"]) != program.describe(value)
-        assert bool(caught) == is_changed, value
+        assert (is_refused or bool(caught)) == is_changed, value
         outcomes.add(is_changed)
     assert seed > 5 or outcomes == {False, True}
 

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from typing import Any, Optional
 
 from .._values._after_restore import marked_names
+from .._values._attrs import caches_of
 from .._values._types import Type
 from ._functions import functions_in, unwrap
 from ._inference import Program, Value, member_of
@@ -20,7 +21,7 @@ def functions_from(cls: type, methods: Iterable[str]) -> list[Any]:
     names, found = list(methods), []
     for name in names:
         for base in cls.__mro__:
-            for function in map(unwrap, functions_in(vars(base).get(name))):
+            for function in map(unwrap, functions_in(caches_of(base).get(name) or vars(base).get(name))):
                 found.append(function)
                 names += [other for other in function.__code__.co_names if other not in names]
     return found
@@ -33,7 +34,7 @@ def mention(functions: Iterable[Any], name: str) -> bool:
 
 def is_cached(cls: type, name: str) -> bool:
     """Reports whether an attribute is a ``cached_property``."""
-    return type(member_of(cls, name)) is functools.cached_property
+    return type(member_of(cls, name)) is functools.cached_property or name in caches_of(cls)
 
 
 def is_set_after_restore(cls: type, name: str) -> bool:

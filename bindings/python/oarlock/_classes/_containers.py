@@ -1,4 +1,4 @@
-"""Warns of a release that gives a field another class of container, because an existing group keeps the old one."""
+"""Finds a release that gives a field another class of container, because an existing group keeps the old one."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from .._values._objects import attributes_of
 from .._values._types import Field, Type
 from ._functions import functions_in, unwrap
 from ._implicit import called_name
+from ._refusals import Finding
 from ._search import CONSTRUCTORS, mangled
 from ._source import definition_of
 
@@ -22,15 +23,16 @@ class InitialContainers:
 
     def __init__(self, root: Type, state: Any) -> None:
         self._root = root
-        self._found = list(_containers(root, state))
+        self._found = [(field, cls) for _, field, cls in _containers(root, state)]
         self._by_path = {field.type.path: cls for field, cls in self._found}
 
-    def missing_in(self, state: Any) -> Iterator[str]:
-        """Explains each field of a restored state that has another class, unless a method may have put it there."""
-        for field, stored in _containers(self._root, state):
+    def missing_in(self, state: Any) -> Iterator[tuple[list[tuple[type, str]], Finding]]:
+        """Explains each field of a restored state that has another class, unless a method is seen to put one there. Each comes
+        with the classes and the fields that lead to it."""
+        for route, field, stored in _containers(self._root, state):
             initial = self._by_path.get(field.type.path, stored)
             if stored is not initial and set(self._assigned_to(field.name)) <= {initial.__name__}:
-                yield _explain(field, stored, initial)
+                yield route, Finding(f"{route[-1][0].__name__}.{field.name}", _explain(field, stored, initial))
 
     def changed_since(self, previous: InitialContainers) -> Iterator[str]:
         """Explains each field that starts with another class than in the previous release."""
@@ -50,15 +52,15 @@ class InitialContainers:
                     yield called_name(node.value) if isinstance(node.value, ast.Call) else _DISPLAYS.get(type(node.value), "")
 
 
-def _containers(t: Type, instance: Any) -> Iterator[tuple[Field, type]]:
+def _containers(t: Type, instance: Any) -> Iterator[tuple[list[tuple[type, str]], Field, type]]:
     """It does not look inside containers, so its time does not depend on the size of the state."""
     values = attributes_of(instance)
     for field in t.fields:
         value = values.get(field.name)
         if field.type.has_fields:
-            yield from _containers(field.type, value)
+            yield from (([(t.cls, field.name), *route], inner, cls) for route, inner, cls in _containers(field.type, value))
         elif isinstance(value, (dict, list, tuple, collections.deque)):
-            yield field, type(value)
+            yield [(t.cls, field.name)], field, type(value)
 
 
 def _explain(field: Field, stored: type, initial: type) -> str:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import ast
 import itertools
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple, Optional
 
 from ._functions import functions_in, unwrap
@@ -87,7 +87,7 @@ class Frame:
         for inner, outer in zip(self.outwards(node), itertools.islice(self.outwards(node), 1, None)) if self._flags else ():
             if isinstance(outer, ast.If) and inner is not outer.test and self._truth(outer.test) is (inner in outer.orelse):
                 return True
-            earlier = itertools.takewhile(lambda other: other is not inner, outer.body) if inner in _statements(outer) else ()  # noqa: B023
+            earlier = block[: block.index(inner)] if inner in (block := _statements(outer)) else ()
             if any(isinstance(other, ast.If) and self._truth(other.test) and isinstance(other.body[-1], (ast.Return, ast.Raise)) for other in earlier):
                 return True
         return False
@@ -153,7 +153,7 @@ class Flow:
         if isinstance(statement, ast.Assign) and isinstance(source, ast.Tuple) and len(source.elts) == len(parent.elts):
             return frame.of(source.elts[position])
         if isinstance(statement, _LOOPS) and isinstance(source, ast.Call) and called_name(source) in ("zip", "enumerate"):
-            columns = source.args if called_name(source) == "zip" else [None, *source.args[:1]]
+            columns: Sequence[Optional[ast.AST]] = [*source.args] if called_name(source) == "zip" else [None, *source.args[:1]]
             return self.items(frame.of(columns[position])) if position < len(columns) else NOTHING
         return self.items(self.assigned(parent, frame)) if position == len(parent.elts) - 1 else NOTHING  # Only the value of a pair is known.
 

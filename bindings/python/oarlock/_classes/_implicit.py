@@ -7,6 +7,7 @@ import functools
 from collections.abc import Collection, Iterator
 from typing import Any
 
+from .._values._attrs import caches_of
 from ._inference import member_of
 
 # Each text has the names of special methods, without their underscores. Of "a|b", only the first that exists runs.
@@ -80,6 +81,8 @@ def accessors(cls: type, name: str, use: type) -> Iterator[Any]:
         yield member_of(cls, f"__{_ACCESS[use]}attr__")
     elif type(member) is functools.cached_property:
         yield member.func
+    elif name in caches_of(cls):
+        yield caches_of(cls)[name]
     elif name in ("model_dump", "model_dump_json"):
         yield from (decorator.func for decorator in _decorators(cls, "computed_fields", "field_serializers", "model_serializers"))
     if use is ast.Store and (member_of(cls, "model_config") or {}).get("validate_assignment"):

@@ -54,6 +54,7 @@ class Hasher(_state_hash.Hasher):
     """Expands every reference to a shared value, and includes the inactive fields of subclasses."""
 
     bytes_max = sys.maxsize
+    names_enums = False
 
     def _condensed(self, t: Type, value: Any, depth: int) -> Any:
         return self._contents(t, value, type(value), depth + 1)

@@ -21,7 +21,7 @@ class NextSchema:
         self._warn = warn
         self.blocker = ""  # Why the activation must wait.
         self.repairs_snapshots = False  # Only the next types can store the state.
-        self.endangered: dict[str, str] = {}  # A warning for each stored attribute that the activation resets.
+        self.endangered: dict[str, str] = {}  # A text for each stored attribute that the activation resets.
         self._misfits: list[str] = []
         self._wrong_annotations: list[str] = []
 
@@ -70,11 +70,9 @@ class NextSchema:
             found.update({f"{t.cls.__name__}.{name}": counts[t.path, name] for name in t.inactive if (t.path, name) in counts})
         self.endangered = {
             name: f"{name} is new in this program, but the state has an attribute of that name in {count} of its objects, and the release "
-            "discards those values; to keep them, stop the rollout, and move them to a field with a new name in a migration"
+            "discards those values; to keep them, remove the field, and move them to a field with a new name in a migration"
             for name, count in sorted(found.items())
         }
-        for name, text in self.endangered.items():
-            self._warn(text, topic=name)
 
     def notes(self) -> list[str]:
         """Returns the texts for the server's status."""

@@ -20,7 +20,7 @@ class Finding(NamedTuple):
 
 
 class Refusals:
-    """Applies the option ``unchecked`` of one class. The option only ends a refusal, and never changes a result."""
+    """Applies the option ``unchecked`` of one class."""
 
     def __init__(self, kind: type, unchecked: Iterable[str]) -> None:
         self._kind, self._unchecked = kind, tuple(unchecked)

@@ -1,4 +1,4 @@
-"""Warns of what the arguments and results of a method lose on their way (design/python.md#common-mistakes).
+"""Refuses an argument that would lose a part of itself, and warns of such a result (design/python.md#common-mistakes).
 
 It compares a value with its declared type. Decoding it would be exact, but would run constructors once more.
 """
@@ -18,9 +18,10 @@ from types import FunctionType
 from typing import Any, Optional
 
 from .._errors import TooLarge
+from .._values._attrs import caches_of
 from .._values._codecs import new_container, progress
-from .._values._objects import RESOURCES, attributes_of, settings_of
-from .._values._records import watched_fields
+from .._values._objects import RESOURCES, attributes_of, settings_of, slots_of
+from .._values._records import MODEL_SLOTS, watched_fields
 from .._values._types import LOOSE, SCALARS, Field, Type
 from .._warnings import show_warning
 from ._constructors import resets
@@ -37,7 +38,9 @@ COMMAND_BYTES_MAX = 1 << 30  # No setting allows a larger command. A caller does
 
 _MUTABLE = (list, dict, set, collections.deque)
 _PURE_NAMES = frozenset(("collections", "deque", "defaultdict", "Counter", "list", "dict", "int", "float", "str"))
+_PLAIN = (list, tuple, dict)
 
+_Test = Callable[[Any], bool]
 _Item = tuple[Type, Any, Optional[Callable[[], Any]]]  # A declared type, a value, and the default of its field.
 _Encode = Callable[[tuple[Any, ...], dict[str, Any]], bytes]
 
@@ -46,14 +49,18 @@ def checking_calls(encode: _Encode, fields: Mapping[str, Field], is_command: boo
     """Adds the checks to a function that encodes positional and named arguments."""
     if all(field.type.cls in SCALARS for field in fields.values()):
         return encode
-    sample = _Sample(is_stored=is_command)
+    sample = _Sample(_shared_objects)
+    tests = {name: _whole_test(field.type, {}) for name, field in fields.items()}
 
     def items(arguments: tuple[Any, ...], named: dict[str, Any]) -> list[_Item]:
         return [(fields[name].type, value, None) for name, value in (*zip(fields, arguments), *named.items()) if name in fields]
 
     def checking(arguments: tuple[Any, ...], named: dict[str, Any]) -> bytes:
         call = encode(arguments, named)
-        if sample.is_due():
+        for name, value in (*zip(fields, arguments), *named.items()) if named else zip(fields, arguments):
+            if (is_whole := tests[name]) is not None and not is_whole(value):
+                _require_whole(fields[name].type, value, is_command)
+        if is_command and sample.is_due():
             sample.check(items(arguments, named))
         return call
 
@@ -73,7 +80,7 @@ def checking_calls(encode: _Encode, fields: Mapping[str, Field], is_command: boo
 
 def result_check(t: Type) -> Optional[Callable[[Any], None]]:
     """Returns a function that checks a result after its conversion, or None if the type needs none."""
-    sample = _Sample(is_stored=False)
+    sample = _Sample(_incomplete_results)
 
     def check(result: Any) -> None:
         if sample.is_due() and not watched_fields:  # Reading a watched object's attributes would make a query copy the state.
@@ -85,11 +92,10 @@ def result_check(t: Type) -> Optional[Callable[[Any], None]]:
 
 
 class _Sample:
-    """Checks the first values of a method and of each class in them, and then a few. Unless a value ``is_stored``, its
-    receiver only reads it, so only missing data counts."""
+    """Warns of what a function finds in the first values of a method and of each class in them, and then in a few."""
 
-    def __init__(self, is_stored: bool) -> None:
-        self._is_stored = is_stored
+    def __init__(self, find: Callable[[list[_Item]], Iterator[str]]) -> None:
+        self._find = find
         self._credit = VALUES_MAX * CALLS_PER_VALUE
         self._shown: set[str] = set()
 
@@ -100,7 +106,7 @@ class _Sample:
     def check(self, items: list[_Item]) -> None:
         progress.has_first_values = False
         try:
-            for text in self._losses(items):
+            for text in self._find(items):
                 if text not in self._shown and len(self._shown) < ITEMS_MAX:
                     self._shown.add(text)
                     show_warning(text)
@@ -109,28 +115,110 @@ class _Sample:
             self._credit -= VALUES_MAX * CALLS_PER_VALUE
         self._credit -= (len(items) + 1) * CALLS_PER_VALUE
 
-    def _losses(self, items: list[_Item]) -> Iterator[str]:
-        seen: dict[int, str] = {}
-        for declared, value, default in items:
-            if type(value) in SCALARS:
-                continue
+
+def _sampled(items: list[_Item]) -> Iterator[tuple[Type, Any, str]]:
+    """Yields the first values inside some, each with its type and any position at which it has occurred before."""
+    seen: dict[int, str] = {}
+    for declared, value, _ in items:
+        if type(value) not in SCALARS:
             t = _type_of(declared, value)
-            is_shared = id(value) in seen and _is_mutable(t, value)
-            if self._is_stored and is_shared:
-                first = "twice" if seen[id(value)] == t.where else f"as {seen[id(value)]}"
-                yield f"{t.where} holds the same {type(value).__name__} {first}, but servers get separate copies: refer to it by key, or pass copies"
-                continue
-            seen[id(value)] = t.where
-            for name in _lost_attributes(t, value):
-                yield (
-                    f"{t.where} loses {type(value).__name__}.{name}, because a call carries only fields: "
-                    "declare a field, with an annotation in the body of the class. If the state of a cluster already has this attribute, "
-                    "give the field a new name, and fill it in a migration: a new field with the same name discards the stored values"
-                )
-            if self._is_stored and (lost := _lost_behaviour(t, value, default)):
-                yield f"{t.where} loses {lost}, which a call does not carry: set it in the command"
-            capacity = max(0, VALUES_MAX - len(items))
-            items += itertools.islice(_inside(t, value), min(ITEMS_MAX, capacity))
+            yield t, value, seen.get(id(value), "")
+            if id(value) not in seen:
+                seen[id(value)] = t.where
+                items += itertools.islice(_inside(t, value), min(ITEMS_MAX, max(0, VALUES_MAX - len(items))))
+
+
+def _shared_objects(items: list[_Item]) -> Iterator[str]:
+    for t, value, earlier in _sampled(items):
+        if earlier and _is_mutable(t, value):
+            first = "twice" if earlier == t.where else f"as {earlier}"
+            yield f"{t.where} holds the same {type(value).__name__} {first}, but servers get separate copies: refer to it by key, or pass copies"
+
+
+def _incomplete_results(items: list[_Item]) -> Iterator[str]:
+    for t, value, _ in _sampled(items):
+        yield from (f"{t.where} loses {_explain_attribute(value, name)}" for name in _lost_attributes(t, value))
+
+
+def _explain_attribute(value: Any, name: str) -> str:
+    where = f"{type(value).__name__}.{name}"
+    return (
+        f"{where}, because a call carries only fields: declare a field, with an annotation in the body of the class. If the state of a cluster "
+        "already has this attribute, give the field a new name, and fill it in a migration: a new field with the same name discards the stored "
+        f'values. If the receiver does not need it, pass local=["{where}"] to @oarlock.replicated'
+    )
+
+
+def _require_whole(declared: Type, argument: Any, is_command: bool) -> None:
+    """Looks at every value inside an argument. A query only reads its arguments, so there only missing data counts."""
+    items: list[_Item] = [(declared, argument, None)]
+    for declared, value, default in items:
+        if type(value) not in SCALARS:
+            t = _type_of(declared, value)
+            if names := _lost_attributes(t, value):
+                raise TypeError(f"{t.where} would lose {_explain_attribute(value, names[0])}")
+            if is_command and (lost := _lost_behaviour(t, value, default)):
+                raise TypeError(f"{t.where} would lose {lost}")
+            items += _inside(t, value)
+            if isinstance(value, dict) and not t.has_fields:
+                items += ((t.key_type or t, key, None) for key in dict.keys(value) if type(key) is datetime.datetime)
+
+
+def _whole_test(t: Type, made: dict[Type, Optional[_Test]]) -> Optional[_Test]:
+    """Returns a quick test that passes the usual values of a type, which lose nothing. Returns None if none can lose anything."""
+    if t.target is not None:
+        target = t.target
+        return lambda value: (test := made[target] if target in made else _whole_test(target, made)) is None or test(value)
+    if t not in made:
+        made[t] = _new_whole_test(t, made)
+    return made[t]
+
+
+def _new_whole_test(t: Type, made: dict[Type, Optional[_Test]]) -> Optional[_Test]:
+    if t.kind in ("any", LOOSE):
+        return _is_plain
+    if t.variants:
+        tests = {variant.cls: _whole_test(variant.type, made) for variant in t.variants}
+        return lambda value: value is None or (type(value) in tests and ((test := tests[type(value)]) is None or test(value)))
+    if t.cls is datetime.datetime:
+        return lambda value: value is None or value.tzinfo is None or type(value.tzinfo) is datetime.timezone
+    if t.has_fields:
+        return _object_test(t, [(field.name, test) for field in t.fields if (test := _whole_test(field.type, made)) is not None])
+    if not t.children:
+        return None
+    if t.key is datetime.datetime:
+        return lambda value: not value
+    inner = [_whole_test(child, made) for child in t.children]
+    if not any(inner):
+        return lambda value: type(value) in _PLAIN or value is None
+    if t.fixed:
+        return lambda value: type(value) in _PLAIN and all(test is None or test(item) for test, item in zip(inner, value))
+    each: Any = inner[0]
+    return lambda value: value is None or (type(value) in _PLAIN and all(map(each, value.values() if type(value) is dict else value)))
+
+
+def _object_test(t: Type, inner: list[tuple[str, _Test]]) -> _Test:
+    known, cls = t.local.union(t.keys, MODEL_SLOTS), t.record.built_in if t.record and t.kind == "TypedDict" else t.cls
+    has_only_fields = known.issuperset(slots_of(t.cls))
+
+    def test(value: Any) -> bool:
+        if type(value) is not cls or not has_only_fields:
+            return value is None
+        if not known.issuperset(getattr(value, "__dict__", ())):
+            return False
+        for name, is_whole in inner:
+            if not is_whole(value.get(name) if cls is dict else getattr(value, name, None)):
+                return False
+        return True
+
+    return test
+
+
+def _is_plain(value: Any) -> bool:
+    if type(value) in _PLAIN:
+        items = [*value, *value.values()] if type(value) is dict else value
+        return SCALARS.issuperset(map(type, items)) or all(map(_is_plain, items))
+    return type(value) in SCALARS
 
 
 def _type_of(t: Type, value: Any) -> Type:
@@ -174,7 +262,7 @@ def _lost_attributes(t: Type, value: Any) -> list[str]:
 def _comes_back(t: Type, name: str, own: dict[str, Any]) -> bool:
     """Reports whether the receiver's own code gives an attribute its present value, as far as the source shows."""
     statements, value = resets(t, name), own[name]
-    if isinstance(value, RESOURCES) or (t.constructed and is_lazy(t, name)):
+    if isinstance(value, RESOURCES) or name in caches_of(t.cls) or (t.constructed and is_lazy(t, name)):
         return True
     is_in_result = name in t.inactive
     is_assigned_once = statements is not None and [type(statement) for statement in statements] in ([], [ast.Assign], [ast.AnnAssign])
@@ -198,14 +286,17 @@ def _lost_behaviour(t: Type, value: Any, default: Any) -> str:
     zone = value.tzinfo if isinstance(value, datetime.datetime) else None
     has_varying_offset = zone is not None and zone.utcoffset(None) is None
     if has_varying_offset:
-        return "the rules of its time zone"
+        return (
+            "the rules of its time zone, because a call carries only the offset: convert it with astimezone(datetime.timezone.utc), "
+            "and pass the name of the zone as a str if the command needs it"
+        )
     has_setting = t.container is not None and isinstance(value, (collections.deque, collections.defaultdict))
     if not has_setting or not _is_pure(default):
         return ""
     arriving = new_container(t, value if isinstance(value, Sequence) else (), default and default())
     name = "maxlen" if isinstance(value, Sequence) else "default_factory"
     is_kept = _outline(getattr(value, name)) == _outline(getattr(arriving, name, None))
-    return "" if is_kept else f"the {name} of its {type(value).__name__}"
+    return "" if is_kept else f"the {name} of its {type(value).__name__}, which a call does not carry: pass a value without it, and set it in the command"
 
 
 def _is_pure(default: Any) -> bool:

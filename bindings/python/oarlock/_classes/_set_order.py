@@ -45,7 +45,8 @@ def ordered_sets(program: Program) -> Iterator[Finding]:
         flow = _Sets(attributes)
         for body in bodies:
             flow.read(body)
-        for frame, node in [(frame, node) for frame in flow.frames for node in frame.facts if frame.names(node) and _needs_order(node, frame)][:1]:
+        uses = [(frame, node) for frame in flow.frames for node in frame.facts if frame.names(node) and _needs_order(node, frame)]
+        for frame, node in uses[:1]:
             function = frame.body.function
             place = "" if function is unwrap(command.function) else f" in {function.__qualname__}"
             yield Finding(

@@ -19,11 +19,12 @@ from .._values._generated_reader import GeneratedReader
 from .._values._generated_writer import GeneratedWriter
 from .._values._hints import FIELD_DISCARDS, local_advice
 from .._values._objects import attributes_of, settings_of
-from .._values._schema import STRICT_ITEM, Schema
+from .._values._schema import NEW_GROUP_ITEM, STRICT_ITEM, Schema
 from .._values._state_reader import Reader
 from .._values._types import SCALARS, Type
-from ._inactive import InactiveWrites
+from ._inactive import InactiveWrites, inactive_values
 from ._next_schema import NextSchema
+from ._refusals import Finding
 from ._reload import Reload
 from ._replicated import Model
 from ._snapshots import decode_snapshot, encode_snapshot, require_legacy_types
@@ -53,6 +54,8 @@ class StateHolder:
     _initial_values: dict[str, dict[str, Any]]
     _settings: dict[str, Any]
     _untouched: bool
+    _version: int
+    _without_default: list[tuple[type, str, Finding]]
 
     def __init__(self) -> None:
         self._problems: dict[str, list[str]] = {}  # The keys are the steps that find them.
@@ -64,6 +67,11 @@ class StateHolder:
     def _generates(self) -> bool:
         """Whether generated code handles the state."""
         return not self._group.rules.has_simple_snapshots
+
+    @property
+    def _began_strict(self) -> bool:
+        """Whether the group began empty at level 3 or later, which makes every class strict."""
+        return self._schema is not None and NEW_GROUP_ITEM in self._schema.items
 
     def _writer(self, fields: Type, copying: bool = False, general: bool = False) -> _state.Writer:
         rules, initial = self._group.rules, self._initial
@@ -169,11 +177,37 @@ class StateHolder:
         initial = self.model.initial.create(self._group.rules)
         fingerprints, reader = _state.fingerprints(self.model.state, initial), self._reader(root, initial, active, legacy)
         reader.dropped = dropped
-        self._take_state(self._read_state(reader, written), fingerprints)
-        self._report("restore", sorted({*self._problems.get("restore", []), *reader.undeclared_renames()}))
+        state = self._read_state(reader, written)
         self._next.check_attributes(reader.attribute_counts)
+        if dropped is not None:
+            self._check_edits(state, may_refuse=self._untouched)
+        self._take_state(state, fingerprints)
+        self._report("restore", sorted({*self._problems.get("restore", []), *reader.undeclared_renames()}))
         self._next.check_annotations(self.state)
         return reader.subclass_names
+
+    def _check_edits(self, state: Any, may_refuse: bool) -> None:
+        """Looks at a restored or migrated state. Only a replica that is starting may refuse it, because later all replicas
+        would stop at once."""
+        model, findings = self.model, [Finding(*pair) for pair in self._next.endangered.items()]
+        # Lower levels convert containers, and so may a migration that is due.
+        keeps_containers = not self._group.rules.converts_initial_state and self._version == model.versions[1]
+        for route, finding in model.containers.missing_in(state) if keeps_containers else ():
+            may_be_converted = model.versions[1] > 1 or (model.initial.depend_on_level and not self._began_strict)
+            if may_refuse and not may_be_converted and not any(model.assignments(state).may_set(*step) for step in route):
+                findings.append(finding)
+            elif model.refusals.explain([finding]):
+                model.loose_warnings.show(finding.text)
+        if may_refuse and (text := model.refusals.explain(findings)):
+            raise _state.Unreadable(text)
+
+    def _schema_blocker(self) -> str:
+        """Explains why this program's schema must not become active yet."""
+        findings = [Finding(*pair) for pair in self._next.endangered.items()]
+        for cls, name, finding in self._without_default:
+            if not self.model.assignments(self.state, self._version).may_set(cls, name):
+                findings.append(finding)
+        return self._next.blocker or self.model.refusals.explain(findings).replace("\n", " ")
 
     def _read_state(self, reader: Reader, written: _state.Written) -> Any:
         with following(self._group):
@@ -187,6 +221,38 @@ class StateHolder:
         self.state = self._created = state
         self._settings = settings_of(state)
         self._initial, self._untouched, self._readable = fingerprints, False, None
+
+    def _try_next_types(self, is_storable: bool) -> None:
+        if not self._group.rules.refuses_corrected_fields:
+            self._next.try_types(self.state, self._scanner, is_storable, migrates=self._version < self.model.versions[1])
+
+    def _require_restorable(self, data: bytes, written: _state.Written, converter: _state.Writer) -> None:
+        try:
+            if converter.may_be_unreadable:
+                active = self._fields if self._generates else None
+                self._reader(self._fields, self.state, active).check(written if active is None else decode_snapshot(data, active).written)
+        except _state.Unstorable as error:
+            self._report("snapshot", [str(error)])
+            raise
+        self._report("snapshot", [])
+
+    def _reset_inactive(self, fields: Type, root: Type) -> None:
+        """Gives initial values to what is inactive in ``fields``, and notes the data that this discards."""
+        # Use a copy, because changing the objects in place would also change constants that a command has stored.
+        unchanged = self._initial
+        old, written, active = self._copy_fields(fields, lists_objects=True)
+        self._set_state(root, written, active)
+        new = [self.state]
+        if any(t is not fields for t, _ in old.partly_active):
+            writer = self._writer(fields, copying=True, general=True)
+            writer.write(self.state)
+            new = [instance for _, instance in writer.partly_active]
+        # Compare with the new objects, because only a constructor knows the initial value of an attribute.
+        pairs = zip(old.partly_active, new)
+        objects = ((t, before, inactive_values(t, after)) for (t, before), after in pairs if type(before) is type(after))
+        self._inactive_writes.written.clear()
+        self._inactive_writes.find(self._root, objects, unchanged)
+        self._inactive_writes.discard()
 
     def _reload(self, switch_rules: Callable[[], None]) -> None:
         """Writes the fields as a snapshot would, switches the rules, and reads the fields back. If that fails, the state stays

@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple, Optional
 
 from .._msgpack import DEPTH_MAX, Reader, pack, pack_header, unpack
+from .._values._attrs import is_cache
 from .._values._codecs import encoder
 from .._values._forms import member_names
 from .._values._generator import (
@@ -173,7 +174,8 @@ class Writers:
         known = {*t.keys, *t.local, *cached, *MODEL_SLOTS, "__orig_class__"}
 
         def refuse(own: dict[str, Any]) -> None:
-            raise TypeError(f"{t.where} has the attribute {min(own.keys() - known)}, which a row would lose: declare it as a field")
+            if lost := [name for name in own.keys() - known if not is_cache(t.cls, name)]:
+                raise TypeError(f"{t.where} has the attribute {min(lost)}, which a row would lose: declare it as a field")
 
         own = "value.__dict__" if t.cls.__dictoffset__ and known.issuperset(slots_of(t.cls)) else f"{constant(attributes_of)}(value)"
         if t.kind == "BaseModel":

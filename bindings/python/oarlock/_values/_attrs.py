@@ -4,11 +4,15 @@ from __future__ import annotations
 
 import collections
 import decimal
+import functools
 import sys
 from collections.abc import Callable, Iterable
 from typing import Any, Optional
 
 from .._failures import is_ours
+from .._running import running
+
+CACHED_HASH = "_attrs_cached_hash"  # It differs between processes. None stands for a hash that is not computed yet.
 
 # Calling these runs no code of the application, and gives every server an equal value.
 _PURE_CLASSES = (
@@ -45,8 +49,24 @@ def is_hashed_by(cls: type, fields: Iterable[str]) -> bool:
     """Reports whether a class is frozen, and can hash an instance that has only these fields."""
     if not is_frozen(cls) or cls.__hash__ is None or not set(attribute_names(cls)).issubset(fields):
         return False
-    has_cached_hash = is_generated(cls.__hash__) and "_attrs_cached_hash" in cls.__hash__.__code__.co_names
-    return not has_cached_hash
+    return CACHED_HASH not in caches_of(cls)
+
+
+@functools.lru_cache(maxsize=1024)
+def caches_of(cls: type) -> dict[str, Any]:
+    """Returns the attributes in which attrs caches a value. A ``cached_property`` of a class with slots has its function."""
+    found: dict[str, Any] = {}
+    for members in map(vars, reversed(cls.__mro__)):
+        if is_generated(getter := members.get("__getattr__")):
+            found.update(next((default for default in getter.__defaults__ or () if type(default) is dict), {}))  # type: ignore[union-attr]
+        if is_generated(hasher := members.get("__hash__")) and CACHED_HASH in hasher.__code__.co_names:  # type: ignore[union-attr]
+            found[CACHED_HASH] = None
+    return found
+
+
+def is_cache(cls: type, name: str) -> bool:
+    """Reports whether snapshots, calls and rows leave out an attribute, because its object computes it again."""
+    return isinstance(getattr(cls, name, None), functools.cached_property) or (name in caches_of(cls) and not running.rules.stores_caches_of_attrs)
 
 
 def factory_of(attribute: Any) -> Any:

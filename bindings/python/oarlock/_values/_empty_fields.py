@@ -1,4 +1,4 @@
-"""Warns of new fields that get the empty value of their type, and not their default (design/python.md#attrs)."""
+"""Explains the new fields that get the empty value of their type, and not their default (design/python.md#attrs)."""
 
 from __future__ import annotations
 
@@ -47,12 +47,25 @@ def report_empty(field: Field, value: Any) -> None:
     reported = _reported.setdefault(declared.owner, set())
     if (field.name, declared.obstacle) in reported:
         return
-    is_new_instance = declared.factory is type(value)
-    if not is_new_instance and not is_default(declared, value):
+    if text := explain_empty(field, value):
         reported.add((field.name, declared.obstacle))
-        shown = repr(value) if type(value) in SCALARS else "the empty value of its type"
-        where = f"{declared.owner.__name__}.{field.name}"
-        show_warning(f"{where} is new, and older objects get {shown} in place of its default, because {_REASONS[declared.obstacle]}")
+        show_warning(text)
+
+
+def explain_empty(field: Field, value: Any) -> str:
+    """Returns "" if the value is known to equal the field's ``declared`` default."""
+    declared = field.declared
+    assert declared is not None
+    if declared.factory is type(value) or is_default(declared, value):
+        return ""
+    shown = repr(value) if type(value) in SCALARS else "the empty value of its type"
+    return f"{declared.owner.__name__}.{field.name} is new, and older objects get {shown} in place of its default, because {_REASONS[declared.obstacle]}"
+
+
+def omit_warning(field: Field) -> None:
+    """Takes a field whose release waits unless a migration fills it, so that no warning is needed."""
+    assert field.declared is not None
+    _reported.setdefault(field.declared.owner, set()).add((field.name, field.declared.obstacle))
 
 
 def is_default(declared: DeclaredDefault, value: Any) -> bool:

@@ -20,6 +20,7 @@ from types import CodeType
 from typing import Any, NamedTuple, Optional
 
 from .._msgpack import NUMBERS_BY_CLASS, length_at, pack, pack_header, unpack_at
+from ._attrs import CACHED_HASH, caches_of
 from ._forms import write_exactly
 from ._objects import set_attribute, slots_of
 from ._records import EXTRA, FIELDS_SET, MODEL_SLOTS
@@ -268,6 +269,8 @@ def counting_lines(t: Type) -> list[str]:
 def is_class(t: Type) -> bool:
     """Reports whether code is generated for a class. The outermost one has only one instance, and so gets none."""
     if t.kind not in ("object", "BaseModel") or t.path == "state" or not own_fields(t) or _levels(t) > LEVELS_MAX:
+        return False
+    if CACHED_HASH in caches_of(t.cls):
         return False
     if t.record is not None:
         return FIELDS_SET in t.keys and not (t.cls.__private_attributes__ or t.cls.__pydantic_root_model__ or t.cls.model_config.get("extra") == "allow")

@@ -15,6 +15,7 @@ from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator
 from typing import Any, Optional
 
+from ._attrs import caches_of, is_cache
 from ._records import MODEL_SLOTS, is_model
 from ._types import SCALARS, Type
 
@@ -41,7 +42,18 @@ def attributes_of(instance: Any) -> dict[str, Any]:
     slots = slots_of(instance.__class__)
     if not slots:
         return own
+    if caches_of(instance.__class__):
+        slots = tuple(name for name in slots if not is_cache(instance.__class__, name) or _is_filled(instance, name))
     return {**own, **{name: getattr(instance, name) for name in slots if hasattr(instance, name)}}
+
+
+def _is_filled(instance: Any, slot: str) -> bool:
+    """Unlike ``hasattr``, it does not compute a cached property."""
+    try:
+        object.__getattribute__(instance, slot)
+    except AttributeError:
+        return False
+    return True
 
 
 @functools.lru_cache(maxsize=1024)

@@ -20,7 +20,7 @@ from operator import length_hint
 from typing import Any
 
 from .._msgpack import DEPTH_MAX
-from ._forms import write_exactly
+from ._forms import member_name, write_exactly
 from ._state import EXTRA_DEPTH, VALUES, Attribute, classes_in, element_types
 from ._subclasses import Subclasses
 from ._types import ANY, KEYS, SCALARS, Type
@@ -43,6 +43,7 @@ class Hasher:
     """Computes the 64-bit hashes of one state. It accepts every state."""
 
     bytes_max = 256  # A longer value is replaced with its digest, so each further reference to it costs little.
+    names_enums = True  # Lower levels hash the value of an enum that no annotation names.
     uncounted_levels = 0  # Above this depth ``_shortcut`` applies, and a digest is used again only at the same depth.
 
     def __init__(self, root: Type) -> None:
@@ -149,6 +150,8 @@ class Hasher:
         if cls in VALUES:
             return cls.__name__, VALUES[cls][0](value)
         if isinstance(value, enum.Enum):
+            if self.names_enums and (name := member_name(value)):
+                return "member", name
             return "enum", self.normalize(ANY, value.value, depth)
         if self._subclasses.describes(cls):
             return self._undeclared(value, depth)

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import collections
 import dataclasses
-import datetime
 import enum
 import itertools
 from typing import Any, Optional
@@ -15,11 +14,12 @@ from typing import Any, Optional
 from .._levels import LevelRules
 from .._msgpack import Tagged
 from ._after_restore import rebuild_state
+from ._attrs import CACHED_HASH, caches_of, is_cache
 from ._codecs import Rules, adopt_extra, decoder, form_decoder, initial_value, new_container, split_variant, type_mismatch
 from ._constructors import Unconstructed, run_constructors
 from ._dropped_data import DroppedData
 from ._factories import Factories
-from ._forms import RESTORED_FORMS, member_names
+from ._forms import RESTORED_FORMS, member_named, member_names, restored_zone
 from ._objects import set_attribute
 from ._records import EXTRA
 from ._schema import ProgramMismatch, lacks_field, lacks_member
@@ -196,7 +196,7 @@ class Reader:
         cls = CLASSES.get(tag)
         if cls in VALUES:
             value = VALUES[cls][1](items[0])
-            return self._keep(value.replace(tzinfo=datetime.timezone(value.utcoffset(), items[1])) if items[1:] else value, number)
+            return self._keep(value.replace(tzinfo=restored_zone(value.utcoffset(), *items[1:])) if items[1:] else value, number)
         if cls in SEQUENCES or cls in MAPPINGS:
             return self._container(t, cls, cls, items, number)
         raise Unreadable(f"the snapshot has a value for {t.where} that this program cannot read ({tag!r:.20})")
@@ -235,7 +235,8 @@ class Reader:
         if cls is None:
             raise Unreadable(f"the snapshot has a value of class {items[0]}: import that class before the server starts")
         if tag == "enum" and issubclass(cls, enum.Enum):
-            return self._keep(cls(self._value(ANY, items[1])), number)
+            member = member_named(cls, items[2]) if items[2:] else None
+            return self._keep(cls(self._value(ANY, items[1])) if member is None else member, number)
         base, contents = base_of(cls), items[1]
         if base in SCALARS:
             instance = self._keep(base.__new__(cls, base.__getnewargs__(contents)[0]), number)
@@ -301,6 +302,8 @@ class Reader:
             self._unconstructed.append((t, instance, values, missing))
         else:
             values.update((f.name, initial_value(f) if initial is None else getattr(initial, f.name)) for f in missing)
+        if t.layout is not None and CACHED_HASH in values:  # Another process has computed it.
+            values[CACHED_HASH] = None
         for name, item in values.items():
             set_attribute(instance, name, item)
         self._where = where
@@ -311,4 +314,5 @@ class Reader:
         """Applies ``renamed``, ``dropped`` and ``local``. No attribute takes the place of a stored field."""
         taken = {field.name for field in t.fields if field.stored in stored} if t.renamed else ()
         names = {first: first if t.present_name(first) in taken else t.present_name(first) for first in attributes}
+        names = {first: name for first, name in names.items() if name not in caches_of(t.cls) or not is_cache(t.cls, name)}
         return {name: attributes[first] for first, name in names.items() if name not in t.local and first not in t.discarded}

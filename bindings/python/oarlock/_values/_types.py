@@ -69,6 +69,8 @@ class Layout(NamedTuple):
         for name, make in self.local.items():
             if make is not None:
                 object.__setattr__(instance, name, make())
+        if _attrs.caches_of(self.cls) and _attrs.is_cache(self.cls, _attrs.CACHED_HASH):
+            object.__setattr__(instance, _attrs.CACHED_HASH, None)
         return instance
 
 
