@@ -40,6 +40,14 @@ class LevelRules:
         # item that cannot be sent.
         self.has_simple_collections = level < 2
 
+        # A range follows the order of its index: enums by name, times without a zone first, and None and NaN after every
+        # start. A loop skips the rows that have moved.
+        self.has_simple_ranges = level < 3
+        # A command needs atomic=True to reverse a table, and a declared index to loop by a Decimal or a timedelta.
+        self.restricts_loops = level < 3
+        # One object that is under two keys when its command ends becomes two rows.
+        self.copies_shared_rows = level < 3
+
         # A call finds the decimal context, and the other context variables, as earlier calls have left them.
         self.keeps_context = level < 3
         # The caches of attrs count as attributes, and looking at an object computes each of its cached properties.

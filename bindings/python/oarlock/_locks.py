@@ -30,6 +30,9 @@ class Mutex(_thread.RLock):  # type: ignore[misc]  # Only its type stub is final
                 raise
 
 
+changing_classes = Mutex()  # Take it to change a class of the application for a while. The servers of a process share those.
+
+
 class FutureCondition(Mutex):  # type: ignore[misc]
     """The part of threading.Condition that a Future uses. It is also much cheaper to create and to enter."""
 

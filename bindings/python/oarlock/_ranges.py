@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import datetime
+import decimal
 import enum
+import math
 import uuid
 from collections.abc import Callable, Container
 from typing import Any, NamedTuple
@@ -58,8 +60,20 @@ def stored_name(member: Any, active: Container[str]) -> str:
     return "|".join(sorted(set(map(name_of, bits))))
 
 
-def rank(value: Any) -> Rank:
-    """Returns something that sorts as a value does in the index of a replica."""
+def is_nan(value: Any) -> bool:
+    return math.isnan(value) if isinstance(value, float) else isinstance(value, decimal.Decimal) and value.is_nan()
+
+
+def mixed_times(name: str) -> TypeError:
+    # This text is part of replicated results: do not reword it.
+    return TypeError(
+        f"cannot compare times with and without a time zone in the field {name!r}: give each bound a zone, "
+        "and correct the rows in a loop by their keys"
+    )
+
+
+def simple_rank(value: Any) -> Rank:
+    """Like ``rank``, but every enum sorts by name."""
     if value is None:
         return (NONE,)
     if isinstance(value, enum.Enum):
@@ -78,13 +92,8 @@ def is_ordered_enum(cls: type) -> bool:
     return issubclass(cls, enum.Enum) and issubclass(cls, (int, float, str))
 
 
-def python_rank(value: Any) -> Rank:
-    """Like ``rank``, but an IntEnum or a StrEnum sorts as Python compares it."""
+def rank(value: Any) -> Rank:
+    """Returns something that sorts as a value does in the index of a replica."""
     if is_ordered_enum(type(value)):
-        return ORDINARY, next(content(value) for base, content in _CONTENTS.items() if isinstance(value, base))
-    return rank(value)
-
-
-def ranked(place: Place, by: Names, rank_of: Callable[[Any], Rank] = rank) -> tuple[Any, ...]:
-    """Returns a place or a bound in a form that can be compared."""
-    return (*map(rank_of, place[: len(by)]), *map(checked_key, place[len(by) :]))
+        value = next(content(value) for base, content in _CONTENTS.items() if isinstance(value, base))
+    return simple_rank(value)

@@ -6,10 +6,10 @@ As in generated_classes, each random choice depends only on a command's seed and
 from __future__ import annotations
 
 import collections
+import copy
 import dataclasses
 import datetime
 import decimal
-import enum
 import functools
 import itertools
 import random
@@ -23,6 +23,7 @@ import attrs
 import pydantic
 import pytest
 from constructor_shapes import SHAPES
+from expected_ranges import expected_keys, ordered
 from generated_classes import PLAIN, SCALARS, Access, Colour, Member, Record
 
 import oarlock
@@ -44,10 +45,8 @@ KEYS: dict[type, list[Any]] = {
     datetime.date: [datetime.date.fromordinal(base + step) for base in (1, 244, 0xF5F5, 0x1FFFF, 3_652_057) for step in range(3)],
     datetime.datetime: [datetime.datetime(year, 1, 1, 0, 0, 0, part, UTC) for year in (1, 1969, 1970, 2030, 9999) for part in (0, 1, 246)],
 }
-DECLARED_ONLY = [decimal.Decimal, datetime.timedelta]  # A command can loop by these only if they are in a declared index.
+DECLARED_ONLY = [decimal.Decimal, datetime.timedelta]  # Below level 3, a command can loop by these only if they are in a declared index.
 INDEXED = [*PLAIN, Colour, Access, datetime.date, datetime.datetime, uuid.UUID, *DECLARED_ONLY]
-# The random loops differ from Python's comparison all the time. test_table_ranges checks those warnings.
-IGNORE_RANGE_WARNINGS = pytest.mark.filterwarnings("ignore:.*the index by :RuntimeWarning")
 CONTAINERS: dict[str, Any] = {"list": list, "tuple": tuple, "deque": collections.deque, "dict": dict, "OrderedDict": collections.OrderedDict}
 
 Tables = list[tuple[Member, list[type]]]  # Each table has the shape of its rows, and the classes in its keys.
@@ -57,6 +56,7 @@ def choose_sizes(monkeypatch: pytest.MonkeyPatch, rng: random.Random) -> None:
     """Gives each threshold of the tables a random value, which a few rows usually exceed. None may change a result."""
     for module, name, least, bits in (_records, "PAGE_BYTES", 16, 11), (_sections, "FRAME_BYTES", 30, 14), (_used_rows, "LOOPS_PER_SWEEP", 1, 4):
         monkeypatch.setattr(module, name, least + rng.randrange(1 << rng.randint(0, bits)))
+    monkeypatch.setattr(_used_rows, "COMPARED_ROWS_MAX", rng.choice([0, 0, 2, 200]))
     monkeypatch.setattr(_indexes, "PAGES_PER_STEP", rng.choice([1, 2, 512]))
     monkeypatch.setattr(_index, "SAMPLE_DISTANCE", rng.choice([1, 2, 3, 256]))
 
@@ -125,21 +125,11 @@ def indexes_of(shape: Any, generation: int) -> list[tuple[Member, ...]]:
     return [(member,) for member in usable] + [tuple(usable)] * (len(usable) == 2)
 
 
-def order_of(value: Any) -> Any:
-    """Returns something that sorts as the manual says of an indexed value."""
-    if value is None or value != value:
-        return (3,) if value is None else (2,)
-    if isinstance(value, enum.Flag):
-        return 0, "|".join(sorted(name for name, bit in type(value).__members__.items() if bit & value))
-    is_aware = isinstance(value, datetime.datetime) and value.tzinfo is not None
-    return int(is_aware), value.name if isinstance(value, enum.Enum) else value
-
-
 class Oracle:
     """What the commands of one generation do. ``active`` is the generation of the group's schema."""
 
-    def __init__(self, tables: Tables, generation: int) -> None:
-        self.generation = generation
+    def __init__(self, tables: Tables, generation: int, level: int = 3) -> None:
+        self.generation, self.level = generation, level
         self.tables = {table.first_name: (table, key) for table, key in tables if table.added <= generation < table.dropped}
 
     def _name(self, member: Member) -> str:
@@ -149,19 +139,18 @@ class Oracle:
         return types.SimpleNamespace(**values)
 
     def _range(self, rows: Any, deleted: set[Any], start: Any = None, stop: Any = None, **options: Any) -> Iterator[tuple[Any, Any]]:
-        by, prefix = options.get("by"), options.get("prefix", ())
-
-        def ordered(parts: Any) -> Any:
-            return (*map(order_of, parts[: len(by)]), *parts[len(by) :]) if by and parts else parts
+        by, prefix, reverse = options.get("by", ()), options.get("prefix", ()), options.get("reverse", False)
 
         def place(key: Any) -> Any:
-            return ordered((*(getattr(rows[key], name) for name in by), key)) if by else key
+            return (*(getattr(rows[key], name) for name in by), key)
 
-        def is_inside(at: Any) -> bool:
-            return (start is None or ordered(start) <= at) and (stop is None or at < ordered(stop)) and (not prefix or at[: len(prefix)] == ordered(prefix))
-
-        found = sorted(((place(key), key) for key in rows if is_inside(place(key))), reverse=options.get("reverse", False))
-        return ((key, rows[key]) for at, key in found if key not in deleted and place(key) == at)
+        if by:
+            keys = expected_keys(list(map(place, rows)), start, stop, prefix, reverse, self.level)
+        else:
+            inside = (key for key in rows if (start is None or start <= key) and (stop is None or key < stop))
+            keys = sorted((key for key in inside if not prefix or key[: len(prefix)] == prefix), reverse=reverse)
+        found = [(key, ordered(place(key), 2)) for key in keys]
+        return ((key, rows[key]) for key, at in found if key not in deleted and (self.level >= 3 or ordered(place(key), 2) == at))
 
     def _refuse(self, rows: Any, key: Any, row: Any) -> None:
         """Stores a row under an unusable key."""
@@ -179,7 +168,15 @@ class Oracle:
             parts = (*(self._value(member.shape, str(rng.random()), active) for member in members), rng.choice(keys))
             return parts[: rng.randint(1, len(parts))] if rng.random() < 0.25 else None
 
-        return self._range(rows, deleted, bound(), bound(), prefix=bound() or (), reverse=reverse, by=tuple(map(self._name, members)))
+        return self._range_by(members, rows, deleted, bound(), bound(), prefix=bound() or (), reverse=reverse)
+
+    def _range_by(self, members: tuple[Member, ...], *arguments: Any, **options: Any) -> Iterator[tuple[Any, Any]]:
+        """Yields no row if the loop would compare times with and without a zone."""
+        try:
+            return self._range(*arguments, **options, by=tuple(map(self._name, members)))
+        except TypeError as error:
+            assert "time zone" in str(error) or "offset-naive" in str(error)
+            return iter(())
 
     def _members(self, record: Record) -> list[Member]:
         return [member for member in record.members if member.added <= self.generation]
@@ -189,7 +186,7 @@ class Oracle:
         if isinstance(shape, Record):
             return self._new(shape, {self._name(m): self._value(m.shape, seed + m.first_name, active) for m in self._members(shape)})
         if not isinstance(shape, tuple):
-            return rng.choice(VALUES[shape])
+            return copy.copy(rng.choice(VALUES[shape]))  # One list cannot be under two keys.
         kind = shape[0]
         if kind == "union":
             return self._value(rng.choice(shape[1:] if active else shape[1:-1]), seed + "|", active)
@@ -247,7 +244,7 @@ class Oracle:
             lines.append(f"{name} has {len(rows)} rows")
             lines += (ascii((key, self._describe(table.shape, row, self.generation))) for key, row in self._range(rows, set()))
             for members in indexes_of(table.shape, self.generation):
-                lines.append(ascii([key for key, _ in self._range(rows, set(), by=tuple(map(self._name, members)))]))
+                lines.append(ascii([key for key, _ in self._range_by(members, rows, set())]))
         return lines
 
     def run(self, state: Any, name: str, seed: int, active: int) -> str:

@@ -23,7 +23,7 @@ import pydantic
 import pytest
 from conftest import SEED, TIMEOUT, Counter, new_config
 from generated_classes import Record
-from generated_tables import GENERATIONS, IGNORE_RANGE_WARNINGS, Oracle, Program, random_tables
+from generated_tables import GENERATIONS, Oracle, Program, random_tables
 from one_replica import announce, snapshot_of, start
 from test_documents import COMMAND
 from test_table_releases import call_of
@@ -178,7 +178,6 @@ def without_set_fields(line: str) -> str:
     return re.sub(r'"PydanticFieldsSet__": \[[^]]*]', "SET", line)
 
 
-@IGNORE_RANGE_WARNINGS
 @pytest.mark.parametrize("number", range(20 if SEED else 4))
 def test_generated_programs_get_the_expected_lines_whatever_the_order_of_their_columns(
     number: int, text_of: TextOf, monkeypatch: pytest.MonkeyPatch
@@ -190,7 +189,7 @@ def test_generated_programs_get_the_expected_lines_whatever_the_order_of_their_c
     state: Any = types.SimpleNamespace()
     replica: Optional[oarlock.Replica] = None
     for generation in range(GENERATIONS):  # Each release appends columns, which the older rows lack.
-        program, oracle = Program(tables, generation), Oracle(tables, generation)
+        program, oracle = Program(tables, generation), Oracle(tables, generation, level=2)
         items = program.replica().schema()
         replica = start(program.replica(), replica.schema() if replica else items, source=replica)
         replica.change_schema(items)

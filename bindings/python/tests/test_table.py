@@ -21,8 +21,8 @@ from typing import Any, Optional, TypedDict, Union
 import pydantic
 import pytest
 from conftest import SEED
-from generated_tables import IGNORE_RANGE_WARNINGS, Oracle, Program, random_tables
-from one_replica import snapshot_of, start
+from generated_tables import Oracle, Program, random_tables
+from one_replica import announce, snapshot_of, start
 
 import oarlock
 from oarlock import Table
@@ -35,7 +35,9 @@ from oarlock._values._schema import ProgramMismatch
 class Running:
     """A replica with the field ``rows``, whose command and query run any function. ``after`` is its previous release."""
 
-    def __init__(self, hint: Any, after: Optional[Running] = None, name: str = "rows", factory: Any = Table, **options: Any) -> None:
+    def __init__(
+        self, hint: Any, after: Optional[Running] = None, name: str = "rows", factory: Any = Table, level: int = 2, **options: Any
+    ) -> None:
         def write(state: Any) -> Any:
             return self._function(state)
 
@@ -44,8 +46,8 @@ class Running:
 
         methods = {"write": oarlock.command(write), "read": oarlock.query(read)}
         fields = [(name, hint, field(default_factory=factory)), ("other", Any, None)]
-        self.replica = oarlock.Replica(oarlock.replicated(**options)(make_dataclass("State", fields, namespace=methods)))
-        start(self.replica, (after or self).replica.schema(), source=after and after.replica)
+        self.replica = oarlock.Replica(oarlock.replicated(**{"atomic": False, **options})(make_dataclass("State", fields, namespace=methods)))
+        start(self.replica, (after or self).replica.schema(), level, source=after and after.replica)
 
     @property
     def rows(self) -> Any:
@@ -67,6 +69,11 @@ class Running:
         self.replica.change_schema(self.replica.schema())
         return self
 
+    def rise(self, level: int) -> None:
+        if level > self.replica._group.rules.level:
+            self.activate()
+            announce(self.replica, self.replica.schema(), level)
+
     def notes(self) -> str:
         return "".join(self.replica._inspection()["notes"])
 
@@ -82,7 +89,6 @@ def row_class(*fields: Any) -> Any:
 
 
 @pytest.mark.seeded
-@IGNORE_RANGE_WARNINGS
 def test_a_table_in_a_plain_object_equals_a_dict() -> None:
     rng = random.Random(SEED)
     tables = random_tables(rng)

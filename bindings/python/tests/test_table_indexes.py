@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import datetime
 import decimal
 import enum
@@ -11,10 +12,11 @@ import io
 import itertools
 import pickle
 import random
-import warnings
 import weakref
 from typing import Any, Optional
 
+import attrs
+import pydantic
 import pytest
 from conftest import SEED
 from one_replica import snapshot_of
@@ -63,7 +65,7 @@ def test_an_index_of_an_inactive_field_has_what_the_rows_store(monkeypatch: pyte
     assert keys_by(indexed(other, "added", after=running).rows, "added") == [3, 1, 2]
 
 
-def test_an_enum_sorts_by_its_active_name_whatever_its_numbers_and_aliases() -> None:
+def test_below_level_3_an_enum_sorts_by_its_active_name_whatever_its_numbers_and_aliases() -> None:
     first, second = enum.IntEnum("Stage", {"NEW": 1, "PAID": 2}), enum.IntEnum("Stage", {"PAID": 1, "DONE": 1, "NEW": 2})
     old_row, new_row = row_class(("stage", first)), row_class(("stage", second))
     old = indexed(old_row, "stage").put(1, old_row(0, first.PAID)).put(2, old_row(0, first.NEW))
@@ -135,8 +137,7 @@ def test_only_the_rows_of_a_command_reach_the_next_one(atomic: bool, ending: str
 
     row = row_class(("m", int))
     running = indexed(row, "n", atomic=atomic).put(1, row(1, 2)).put(2, row(2, 1))
-    with contextlib.suppress(LookupError, TypeError), warnings.catch_warnings():
-        warnings.simplefilter("ignore")  # Its loops skip rows.
+    with contextlib.suppress(LookupError, TypeError):
         running.write(first)
     both = running, indexed(row, "n", after=running, atomic=atomic)
     outcomes = {(str(pytest.raises(LookupError, each.write, second).value), snapshot_of(each.replica), *keys_by(each.rows, "n")) for each in both}
@@ -178,7 +179,7 @@ def test_a_stop_at_any_step_of_a_build_leaves_the_previous_rows_and_indexes(monk
 
 @pytest.mark.seeded
 def test_the_bytes_of_decimals_sort_as_the_numbers_do_in_any_context() -> None:
-    rng, write = random.Random(SEED), value_writer(decimal.Decimal, "price", (), set())
+    rng, write = random.Random(SEED), value_writer(decimal.Decimal, "price", None, set(), set())
     digits = (tuple(rng.choices([0, 0, 1, 9], k=rng.choice([1, 2, 3, 40]))) for _ in range(150))
     numbers: list[Any] = [decimal.Decimal((rng.randrange(2), each, rng.choice([-300, -2, -1, 0, 1, 243, 10**8]))) for each in digits]
     numbers += [decimal.Decimal("Infinity"), decimal.Decimal("-Infinity"), 0, 10, -(10**50), 0.1, -0.0, 1e300]  # A bound may be any number.
@@ -189,16 +190,16 @@ def test_the_bytes_of_decimals_sort_as_the_numbers_do_in_any_context() -> None:
 
 
 @pytest.mark.parametrize("cls", [decimal.Decimal, datetime.timedelta])
-def test_a_command_fails_as_in_0_9_0_unless_its_decimal_or_timedelta_is_in_a_declared_index(cls: Any) -> None:
+def test_below_level_3_a_command_fails_unless_its_decimal_or_timedelta_is_in_a_declared_index(cls: Any) -> None:
     def loop(state: Any) -> list[int]:
         return keys_by(state.rows, "size")
 
     row = row_class(("size", cls))
     running = indexed(row).put(1, row(0, cls(10))).put(2, row(0, cls(9)))
-    with pytest.warns(RuntimeWarning, match="add 'size' to the indexes"), pytest.raises(TypeError) as refusal:
+    with pytest.raises(TypeError) as refusal:
         running.write(loop)
     assert str(refusal.value) == "State.rows.size cannot be in an index: use a field of type int, float, bool, str, bytes, UUID, date, datetime or an enum"
-    assert "commands fail" in "".join(running.replica._inspection()["advice"])
+    assert indexed(row, after=running, level=3).write(loop) == [2, 1]
     assert running.read(loop) == indexed(row, "size", after=running).write(loop) == indexed(row, ("n", "size"), after=running).write(loop) == [2, 1]
 
 
@@ -243,12 +244,12 @@ def test_a_query_an_atomic_command_and_a_plain_table_can_reverse_all_views() -> 
 
 @pytest.mark.parametrize("is_becoming_atomic", [False, True])
 @pytest.mark.parametrize("view, name", [(lambda rows: rows, "Table"), (Table.keys, "KeysView"), (Table.values, "_Values"), (Table.items, "_Items")])
-def test_reversed_ends_any_other_command_as_in_0_8_0(view: Any, name: str, is_becoming_atomic: bool) -> None:
+def test_below_level_3_reversed_ends_any_other_command(view: Any, name: str, is_becoming_atomic: bool) -> None:
     running = Running(Table[int, int], Running(Table[int, int]).put(1, 3), atomic=is_becoming_atomic)
     with pytest.raises(TypeError, match=f"^'{name}' object is not reversible$"):
         running.write(lambda state: (reversed(view(state.rows)), state.rows.clear()))
     assert running.write(lambda state: [key for key, _ in state.rows.range(reverse=True)]) == [1]
-    assert "use range(reverse=True)" in "".join(running.replica._inspection()["advice"])
+    assert Running(Table[int, int], running, level=3).write(lambda state: len(list(reversed(view(state.rows))))) == 1
 
 
 def test_a_copy_has_the_indexes() -> None:
@@ -285,10 +286,58 @@ def test_a_loop_decodes_and_orders_only_the_rows_that_may_have_changed(work: Any
     assert len(entries) <= 6 * 100
 
 
-@pytest.mark.parametrize("work", [insert_checked, work_off_a_queue])
-def test_loops_stop_comparing_a_row_that_the_command_has_let_go(work: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("work", [insert_checked, insert_from_a_list, work_off_a_queue])
+def test_a_lookup_for_each_row_takes_linear_time(work: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     compared, differing = [], _used_rows.UsedRows._differing
     monkeypatch.setattr(_used_rows, "LOOPS_PER_SWEEP", 4)
+    monkeypatch.setattr(_used_rows, "COMPARED_ROWS_MAX", 4)
     monkeypatch.setattr(_used_rows.UsedRows, "_differing", lambda self, name: compared.append(len(self._rows)) or differing(self, name))
     indexed(User, "visits").write(lambda state: work(state.rows, 100))
     assert sum(compared) <= 8 * 100
+
+
+class Model(pydantic.BaseModel):
+    n: int = 0
+
+
+class Validated(pydantic.BaseModel, validate_assignment=True):
+    n: int
+
+
+@dataclasses.dataclass(frozen=True)
+class Frozen:
+    n: int = 0
+
+
+@attrs.define
+class Slotted:
+    n: int
+
+
+@attrs.frozen
+class FrozenSlotted:
+    n: int
+
+
+@pytest.mark.parametrize("fails", [False, True])
+@pytest.mark.parametrize("cls", [row_class(), Model, Validated, Frozen, Slotted, FrozenSlotted])
+def test_a_loop_finds_an_assignment_to_one_of_many_held_rows_and_leaves_their_class_as_it_was(cls: Any, fails: bool) -> None:
+    assign = object.__setattr__ if cls in (Frozen, FrozenSlotted) else setattr
+
+    def change(state: Any) -> list[int]:
+        held = [cls(n=n) for n in range(_used_rows.COMPARED_ROWS_MAX + 1)]
+        state.rows.update(enumerate(held))
+        for _ in range(_used_rows.LOOPS_PER_SWEEP):
+            keys_by(state.rows, "n", stop=0)
+        assert "__getattribute__" in vars(cls) and held[5] == cls(n=5)
+        assign(held[5], "n", -1)
+        assert keys_by(state.rows, "n", stop=0) == [5]
+        if fails:
+            raise LookupError
+        return [state.rows[5].n]
+
+    running = indexed(cls, "n", atomic=True)
+    members = dict(vars(cls))
+    with pytest.raises(LookupError) if fails else contextlib.nullcontext():
+        assert running.write(change) == [-1]
+    assert vars(cls) == members and keys_by(running.rows, "n", stop=0) == [5] * (not fails)

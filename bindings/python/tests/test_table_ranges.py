@@ -1,8 +1,9 @@
-"""A range equals Python's filter, or its index warns, and only then. The same random commands run with and without indexes
-and servers, against a dict. With OARLOCK_SEED, they run longer and with other examples."""
+"""A range equals Python's filter, or raises where Python does. Below level 3, it follows the order of its index. The same random
+commands run with and without indexes and servers, against a dict. With OARLOCK_SEED, they run longer and with other examples."""
 
 from __future__ import annotations
 
+import collections
 import copy
 import dataclasses
 import datetime
@@ -11,18 +12,19 @@ import functools
 import itertools
 import math
 import random
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from decimal import Decimal
 from typing import Any, Optional
 
 import pytest
 from conftest import SEED
-from generated_tables import choose_sizes, order_of
+from expected_ranges import ExpectedTable
+from generated_tables import choose_sizes
 from test_table import Running
 
 import oarlock
 from oarlock import Table
-from oarlock._range_warnings import Cause, RangeWarnings
+from oarlock._running import running
 
 Level = enum.IntEnum("Level", {"LOW": 1, "MID": 2, "HIGH": 3, "URGENT": 4})
 Size = enum.Enum("Size", {"BIG": "z", "SMALL": "m", "TINY": "s"}, type=str)
@@ -39,6 +41,10 @@ VALUES: dict[str, list[Any]] = {
 INDEXES = [*((name,) for name in VALUES), ("n", "at"), ("level", "size"), ("size", "score", "level"), ("at", "rights"), ("wait", "price")]
 # An entry of an index ends with the length of its key, so these cross each power of two up to the limit, also with escapes.
 KEYS = [b"", b"\xf6", b"\xf5" * 4094, *(b"k" * (2**bits - less) for bits in range(6, 13) for less in (2, 3))]
+ASSIGNMENTS: list[Any] = [
+    setattr, object.__setattr__, lambda row, name, value: vars(row).update({name: value}),
+    lambda row, name, value: setattr(row, "__dict__", {**object.__getattribute__(row, "__dict__"), name: value}),
+]  # fmt: skip
 
 
 @dataclasses.dataclass
@@ -53,109 +59,6 @@ class Row:
     at: Optional[datetime.datetime]
 
 
-def is_nan(value: Any) -> bool:
-    return isinstance(value, float) and math.isnan(value)
-
-
-def by_value(value: Any) -> Any:
-    return order_of(value.value if isinstance(value, enum.Enum) else value)
-
-
-def is_inside(place: Any, start: Any, stop: Any, order: Callable[[Any], Any] = order_of) -> bool:
-    at = tuple(map(order, place))
-    return (start is None or tuple(map(order, start)) <= at) and (stop is None or at < tuple(map(order, stop)))
-
-
-def first_difference(place: Any, other: Any) -> tuple[int, Any, Any]:
-    """Returns the position that decides a comparison, and both values. Two NaNs decide it too."""
-    pairs = enumerate(zip(place, other))
-    return next(((at, own, others) for at, (own, others) in pairs if order_of(own) != order_of(others) or is_nan(own)), (-1, 0, 0))
-
-
-def mixes_zones(place: Any, other: Any) -> bool:
-    _, *pair = first_difference(*(["NaN" if is_nan(part) else part for part in each] for each in (place, other)))
-    return all(isinstance(each, datetime.datetime) for each in pair) and (pair[0].tzinfo is None) != (pair[1].tzinfo is None)
-
-
-def is_missing_value_selected(place: Any, start: Any, stop: Any, prefix: Any) -> bool:
-    """Reports whether a row is in a range only because None and NaN come last, and nothing has asked for those."""
-    same = [*itertools.takewhile(lambda pair: order_of(pair[0]) == order_of(pair[1]), zip(place, stop or ()))]
-    has_stop_cursor = stop is not None and len(stop) == len(place)
-    if stop and not has_stop_cursor and any(map(is_nan, stop[len(prefix) : len(same) + 1])):
-        return True
-    for at, (value, bound) in enumerate(zip(place, start if start and len(start) < len(place) else ())):
-        is_asked_for = at < len(prefix) or bound is None or (has_stop_cursor and at < len(same))
-        if (value is None or is_nan(value)) and not is_asked_for:
-            return True
-        if order_of(value) != order_of(bound):
-            break
-    return False
-
-
-class Reference(dict):
-    """What a Table should yield, and the warnings that it should give."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.expected: set[Any] = set()
-        self.loops: list[tuple[Any, dict[bytes, Any], set[bytes]]] = []
-
-    def __setitem__(self, key: bytes, row: Row) -> None:
-        for _, places, _ in self.loops if key not in self else ():
-            places.pop(key, None)
-        super().__setitem__(key, row)
-
-    def place(self, key: bytes, by: Any) -> Any:
-        return (*(getattr(self[key], name) for name in by), key)
-
-    def has_mixed_zones(self, by: Any, *bounds: Any) -> bool:
-        places = [self.place(key, by) for key in self] if "at" in by else []
-        naive = [place for place in places if place[by.index("at")] in TIMES]
-        return any(mixes_zones(place, other) for place in places for other in (*naive, *filter(None, bounds)))
-
-    def range(self, start: Any = None, stop: Any = None, *, prefix: Any = (), reverse: bool = False, by: Any = None) -> Iterator[Any]:
-        places = {key: self.place(key, by or ()) for key in self}
-        for other, older, moved in self.loops:
-            moved.update(key for key in older.keys() & places.keys() if other == by and first_difference(*map(ordered, (older[key], places[key])))[0] >= 0)
-        self.loops.append((by, places, moved := set()))
-        chosen = {key: place for key, place in places.items() if ordered(place)[: len(prefix)] == ordered(prefix)}
-        keys = sorted((key for key in chosen if is_inside(chosen[key], start, stop)), key=lambda key: ordered(chosen[key]), reverse=reverse)
-        causes = {Cause.ZONES} if by and self.has_mixed_zones(by, start, stop) else set()
-        if set(keys) != {key for key, place in chosen.items() if is_inside(place, start, stop, by_value)}:
-            causes.add(Cause.ENUM_ORDER)
-        self.expected.update((by, cause) for cause in causes)
-        if not causes and not any(is_missing_value_selected(chosen[key], start, stop, prefix) for key in keys):
-            require_pythons_filter(chosen, set(keys), start, stop, prefix)
-        return self._unmoved(keys, places, moved, by, start, stop, prefix)
-
-    def _unmoved(self, keys: list[bytes], places: Any, moved: set[bytes], by: Any, start: Any, stop: Any, prefix: Any) -> Iterator[Any]:
-        for key in (key for key in keys if key in self and key in places):
-            now = self.place(key, by or ())
-            if key not in moved and ordered(now) == ordered(places[key]):
-                if by and is_missing_value_selected(now, start, stop, prefix):
-                    self.expected.add((by, Cause.MISSING_VALUES))
-                yield key, self[key]
-            elif is_inside(now, start, stop) and ordered(now)[: len(prefix)] == ordered(prefix):
-                self.expected.add((by, Cause.MOVED_ROWS))
-
-
-def ordered(place: Any) -> Any:
-    return tuple(map(order_of, place))
-
-
-def require_pythons_filter(places: dict[bytes, Any], keys: set[bytes], start: Any, stop: Any, prefix: Any) -> None:
-    """Checks a range that needs no warning with Python's own operators. A row that those cannot compare is not in it."""
-    for key, place in places.items():
-        has_cursor = len(place) in (len(start or ()), len(stop or ()))
-        asks_for_missing_values = any(part is None or is_nan(part) for part in (*(start or ()), *(stop or ()), *prefix))
-        if not asks_for_missing_values and not (has_cursor and any(part is None or is_nan(part) for part in place)):
-            try:
-                is_selected = (start is None or start <= place) and (stop is None or place < stop)
-            except TypeError:
-                is_selected = False
-            assert (key in keys) == is_selected, (start, place, stop)
-
-
 class RandomCalls:
     """Loops by a few indexes, so that the loops meet. ``naive`` is the share of times without a zone."""
 
@@ -163,6 +66,7 @@ class RandomCalls:
         self.rows, self.rng, self.naive = rows, random.Random(seed), naive
         self.indexes = [*self.rng.sample(INDEXES, 2) * 2, None]
         self.seen: list[Any] = []
+        self.held: list[Row] = []
 
     def _value(self, name: str) -> Any:
         return self.rng.choice(KEYS if name == "key" else TIMES if name == "at" and self.rng.random() < self.naive else VALUES[name])
@@ -178,10 +82,15 @@ class RandomCalls:
             return (*common, *map(self._value, names[len(common) : rng.choice([1, len(by), len(by), len(names)])])) if rng.random() < 0.5 else None
 
         prefix = rng.choice([(), (), common, common, (self._value(by[0]),)])
-        return self.rows.range(bound(), bound(), prefix=prefix, reverse=rng.random() < 0.4, by=by)
+        try:
+            return self.rows.range(bound(), bound(), prefix=prefix, reverse=rng.random() < 0.4, by=by)
+        except TypeError as error:
+            assert "time zone in the field 'at'" in str(error) or "offset-naive" in str(error)
+            self.seen.append("mixed")
+            return iter(())
 
     def read(self) -> str:
-        return ascii([[KEYS.index(key) for key, _ in itertools.islice(self._range(), self.rng.choice([2, 99]))] for _ in range(4)])
+        return ascii([[KEYS.index(key) for key, _ in itertools.islice(self._range(), self.rng.choice([2, 99]))] for _ in range(4)] + self.seen)
 
     def write(self, may_fail: bool) -> str:
         for _ in range(self.rng.randrange(1, 7)):
@@ -195,8 +104,9 @@ class RandomCalls:
         if choice < 30:
             rows[key] = Row(*map(self._value, VALUES))
         elif choice < 60 and key in rows:
+            self.held.append(rows[key])
             name = rng.choice(rng.choice(self.indexes[:2]))
-            setattr(rows[key], name, self._value(name))
+            rng.choice(ASSIGNMENTS)(rng.choice(self.held), name, self._value(name))
         elif choice < 66:
             rows.pop(key, None)
         elif choice == 66 and rng.random() < 0.3:
@@ -236,28 +146,27 @@ def outcome(run: Callable[[], str]) -> str:
         return str(error)
 
 
-TARGETS: dict[str, Callable[[], Any]] = {
-    "indexes": lambda: Running(Table[bytes, Row], factory=functools.partial(Table, indexes=INDEXES), atomic=True),
-    "few indexes": lambda: Running(Table[bytes, Row], factory=functools.partial(Table, indexes=[("price", "wait")]), atomic=True),
-    "atomic object": lambda: WithoutServer(atomic=True),
-    "plain object": lambda: WithoutServer(atomic=False),
+def served(indexes: list[Any], level: int) -> Running:
+    return Running(Table[bytes, Row], factory=functools.partial(Table, indexes=indexes), level=level, atomic=True)
+
+
+TARGETS: dict[str, Callable[[int], Any]] = {
+    "indexes": functools.partial(served, INDEXES),
+    "few indexes": lambda level: served([("price", "wait")] if level < 3 else [], level),
+    "atomic object": lambda level: WithoutServer(atomic=True),
+    "plain object": lambda level: WithoutServer(atomic=False),
 }
 
 
 @pytest.mark.seeded
 @pytest.mark.parametrize("kind", TARGETS)
-def test_a_range_warns_exactly_if_it_differs_from_python(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    rng, reference, target = random.Random(f"{SEED} {kind}"), Reference(), TARGETS[kind]()
-    may_fail, found, causes = kind != "plain object", set[Any](), set[Cause]()
-    has_warned: set[Any] = set()  # It begins anew whenever no times are mixed.
-    choose_sizes(monkeypatch, rng)
-    monkeypatch.setattr(RangeWarnings, "_report", lambda self, by, cause, text: found.add((by, cause)))  # It repeats its warnings.
-    declared = {"indexes": INDEXES, "few indexes": []}.get(kind, INDEXES[:9])
+def test_a_range_equals_pythons_filter_from_level_3(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    rng, reference, target = random.Random(f"{SEED} {kind}"), ExpectedTable(2), TARGETS[kind](2)
+    may_fail, mixed, members = kind != "plain object", collections.Counter[int](), dict(vars(Row))
 
     def compare(call: Callable[[Any], Any], work: Callable[[RandomCalls], str], naive: float) -> None:
         seed, before = rng.randrange(1 << 30), {key: copy.copy(row) for key, row in reference.items()}
-        found.clear()
-        reference.expected, reference.loops = set(), []
+        reference.loops = []
         try:
             wanted = work(RandomCalls(reference, seed, naive))
         except LookupError as error:
@@ -265,20 +174,69 @@ def test_a_range_warns_exactly_if_it_differs_from_python(kind: str, monkeypatch:
             reference.clear()
             reference.update(before)
         assert outcome(lambda: call(lambda state: work(RandomCalls(state.rows, seed, naive)))) == wanted, "the rows differ from those of a dict"
-        # A write may find mixed times that no loop has met, and a loop need not repeat what the write has found.
-        zones = {each for each in found | reference.expected if each[1] is Cause.ZONES}
-        assert found - zones == reference.expected - zones, "a warning is missing or needless"
-        has_warned.update(found)
-        assert reference.expected <= has_warned and (naive or not zones)
-        assert all((by, Cause.ZONES) in has_warned for by in declared if reference.has_mixed_zones(by)) or kind == "plain object"
-        causes.update(cause for _, cause in found)
-        if not any(map(reference.has_mixed_zones, INDEXES)):
-            has_warned.clear()
+        mixed[reference.level] += "mixed" in wanted
 
-    rounds = 500 if SEED else 40
-    for naive in [0] * rounds + [0.15] * rounds:
-        compare(target.write, lambda calls: calls.write(may_fail), naive)
-        if isinstance(target, Running) and rng.random() < 0.5:
-            target.activate()  # The new indexes take over the entries, and must still know what those contain.
-        compare(target.read, RandomCalls.read, naive)
-    assert causes == set(Cause)
+    # The table rises with the rows of level 2, which mix times with and without a zone.
+    for level, naive in (2, 0.15), (3, 0), (3, 0.15):
+        reference.level = level
+        monkeypatch.setattr(running, "host_level", level)
+        if isinstance(target, Running):
+            target.rise(level)
+        for _ in range(300 if SEED else 25):
+            choose_sizes(monkeypatch, rng)
+            compare(target.write, lambda calls: calls.write(may_fail), naive)
+            if isinstance(target, Running) and level == 3 and rng.random() < 0.5:
+                target.activate()  # The new indexes take over the entries, and must still know what those contain.
+            compare(target.read, RandomCalls.read, naive)
+    assert mixed[3] and not mixed[2]
+    assert {name: vars(Row)[name] for name in vars(Row).keys() - {"__slotnames__"}} == {name: members[name] for name in members.keys() - {"__slotnames__"}}
+
+
+AWARE, NAIVE = VALUES["at"][1], TIMES[0]
+
+
+@dataclasses.dataclass
+class Invoice:
+    paid: Optional[datetime.datetime]
+    level: Level = Level.LOW
+
+
+def with_invoices(is_served: bool, *invoices: Invoice) -> Callable[[Callable[[Any], Any]], Any]:
+    """Returns a function that runs another one on a table, as a command does."""
+    rows = Table(enumerate(invoices))
+    if not is_served:
+        return lambda work: work(rows)
+    target = Running(Table[int, Invoice], factory=lambda: Table(indexes=["paid", "level"]), level=3)
+    target.write(lambda state: state.rows.update(rows))
+    return lambda work: target.write(lambda state: work(state.rows))
+
+
+def keys_by(by: str, **options: Any) -> Callable[[Any], list[int]]:
+    return lambda rows: [key for key, _ in rows.range(by=by, **options)]
+
+
+@pytest.mark.parametrize("is_served", [False, True])
+def test_a_bound_leaves_out_none_unless_it_asks_for_it_or_is_a_cursor(is_served: bool) -> None:
+    run = with_invoices(is_served, Invoice(None), Invoice(AWARE))
+    assert run(keys_by("paid", start=AWARE)) == run(keys_by("paid", start=AWARE, stop=(None,))) == run(keys_by("paid", stop=(None,))) == [1]
+    assert run(keys_by("paid", prefix=(None,))) == run(keys_by("paid", start=(None,))) == [0]
+    assert run(keys_by("paid")) == run(keys_by("paid", start=(AWARE, 1))) == [1, 0]
+
+
+@pytest.mark.parametrize("is_served", [False, True])
+def test_a_loop_by_the_keys_corrects_a_table_with_both_kinds_of_times(is_served: bool) -> None:
+    def correct(rows: Any) -> list[int]:
+        for invoice in rows.values():
+            invoice.paid = invoice.paid.replace(tzinfo=ZONES[0])
+        return keys_by("paid", start=AWARE)(rows)
+
+    run = with_invoices(is_served, Invoice(NAIVE), Invoice(AWARE))
+    for options in {}, {"stop": AWARE}, {"start": NAIVE}:
+        pytest.raises(TypeError, run, keys_by("paid", **options)).match("with and without a time zone in the field 'paid'")
+    assert run(correct) == run(keys_by("paid")) == [0, 1]
+
+
+@pytest.mark.parametrize("is_served", [False, True])
+def test_an_int_enum_sorts_by_value_and_compares_with_an_int(is_served: bool) -> None:
+    run = with_invoices(is_served, *(Invoice(None, level) for level in Level))
+    assert run(keys_by("level", start=Level.MID)) == run(keys_by("level", start=2)) == [1, 2, 3]

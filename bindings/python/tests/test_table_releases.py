@@ -17,7 +17,7 @@ from typing import Any, Optional
 
 import pytest
 from conftest import SEED
-from generated_tables import FIRST_SEEDS, GENERATIONS, IGNORE_RANGE_WARNINGS, Oracle, Program, choose_sizes, random_tables
+from generated_tables import FIRST_SEEDS, GENERATIONS, Oracle, Program, choose_sizes, random_tables
 from one_replica import announce, snapshot_of
 from test_replicated_edits import SERVERS, SHOW, RealGroup
 
@@ -31,8 +31,6 @@ from oarlock._tables._rows import Rows
 from oarlock._tables._table_set import TableSet
 from oarlock._tables._undo import FieldUndo
 from oarlock._tables._used_rows import UsedRows
-
-pytestmark = IGNORE_RANGE_WARNINGS
 
 
 class BareGroup:
@@ -138,7 +136,8 @@ class Series:
         tables = random_tables(self.rng)
         self.atomic = [self.rng.random() < 0.5 for _ in range(GENERATIONS)]
         self.programs = [Program(tables, generation, self.atomic[generation]) for generation in range(GENERATIONS)]
-        self.oracles = [Oracle(tables, generation) for generation in range(GENERATIONS)]
+        self.level = 3 if real else self.rng.choice([1, 2, 3, 3])
+        self.oracles = [Oracle(tables, generation, self.level) for generation in range(GENERATIONS)]
         self.state, self.active = self.oracles[0].activated(types.SimpleNamespace()), 0
         self.running, self.backups = dict.fromkeys(SERVERS, 0), []
         self.group: Any = RealGroup(self.programs[0]) if real else self._bootstrap()
@@ -147,7 +146,7 @@ class Series:
     def _bootstrap(self) -> BareGroup:
         """The initial members may have different programs. A leader without tables admits commands before the first schema."""
         self.running[3] = self.rng.randrange(2)
-        group = BareGroup([self.programs[generation] for generation in self.running.values()], self.rng.choice([1, 2, 2]))
+        group = BareGroup([self.programs[generation] for generation in self.running.values()], self.level)
         pytest.raises(oarlock.RejectedError, group.replicas[1].admit, call_of("main", 0, 0))
         if self.rng.random() < 0.5:
             group.propose(pack({"Method": "", "Args": {"Versions": {"run": 1}}}))
@@ -219,8 +218,8 @@ def run_series(number: int, monkeypatch: pytest.MonkeyPatch, real: bool = False)
     series = Series(1000 * SEED + number, real)
     with contextlib.closing(series.group), warnings.catch_warnings(record=True) as caught:
         series.run()
-    # The commands move rows and raise exceptions. Only the other tables may get one constant under two keys.
-    assert not [each.message for each in caught if "State.main" in str(each.message)]
+    # The commands move rows and raise exceptions.
+    assert not [each.message for each in caught if "a Table shares nothing" in str(each.message)]
 
 
 @pytest.mark.parametrize("number", range(20 if SEED else 8))

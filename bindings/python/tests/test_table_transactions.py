@@ -24,15 +24,15 @@ from typing import Any, Optional
 import pydantic
 import pytest
 from conftest import SEED, TIMEOUT
-from generated_tables import IGNORE_RANGE_WARNINGS, choose_sizes, order_of
+from expected_ranges import ExpectedTable
+from generated_tables import choose_sizes
 from one_replica import OneReplica, snapshot_of
 
 import oarlock
 from oarlock import Table
 from oarlock._classes import _replicated
+from oarlock._running import running
 from oarlock.testing import simulate_calls
-
-pytestmark = IGNORE_RANGE_WARNINGS
 
 Colour = enum.Enum("Colour", "RED GREEN BLUE")
 Level = enum.IntEnum("Level", {"LOW": 1, "HIGH": 300, "NONE": -1})
@@ -67,34 +67,20 @@ class Note(pydantic.BaseModel):
     _edits: int = 0
 
 
-class Reference(dict):
-    """What a Table should do. A loop forgets a row that is deleted, or that a later loop by its index finds elsewhere."""
-
-    def __init__(self, rows: Any = ()) -> None:
-        super().__init__(rows)
-        self.loops: list[tuple[Any, dict[Any, Any]]] = []
-
+class Reference(ExpectedTable):
     def __setitem__(self, key: Any, row: Any) -> None:
         if len(key[2]) > 4096 or MISFIT in row.tags:
             raise TypeError
-        if key not in self:
-            for _, places in self.loops:
-                places.pop(key, None)
         super().__setitem__(key, row)
 
-    def _place(self, key: Any, by: Any) -> Any:
-        return tuple(map(order_of, (*(getattr(self[key], name) for name in by), key) if by else key))
 
-    def range(self, start: Any = None, stop: Any = None, *, prefix: Any = (), reverse: bool = False, by: Any = None) -> Any:
-        places = {key: self._place(key, by) for key in self}
-        for other, older in self.loops:
-            for key in [key for key in older if other == by and older[key] != places.get(key)]:
-                del older[key]
-        self.loops.append((by, places))
-        first, end, head = (bound and tuple(map(order_of, bound)) for bound in (start, stop, prefix))
-        inside = (key for key, at in places.items() if (first is None or first <= at) and (end is None or at < end) and at[: len(head)] == head)
-        keys = sorted(inside, key=places.__getitem__, reverse=reverse)
-        return ((key, self[key]) for key in keys if key in self and self._place(key, by) == places.get(key))
+def loop_over(rows: Any, *bounds: Any, **options: Any) -> Any:
+    """Yields no row if the loop would compare times with and without a zone."""
+    try:
+        return rows.range(*bounds, **options)
+    except TypeError as error:
+        assert "time zone" in str(error) or "offset-naive" in str(error)
+        return iter(())
 
 
 class RandomCommand:
@@ -127,7 +113,7 @@ class RandomCommand:
         by = rng.choice([None, *INDEXES])
         parts = [*(VALUES[name] for name in by), KEYS] if by else KEY_PARTS
         start, stop, prefix = (tuple(map(rng.choice, parts[: rng.randrange(len(parts) + 1)])) if rng.random() < 0.3 else None for _ in range(3))
-        return self.state.rows.range(start, stop, prefix=prefix or (), reverse=rng.random() < 0.5, by=by)
+        return loop_over(self.state.rows, start, stop, prefix=prefix or (), reverse=rng.random() < 0.5, by=by)
 
     def _loop(self, depth: int) -> None:
         rng = self.rng
@@ -186,7 +172,7 @@ class RandomCommand:
 
 
 def show(state: Any) -> str:
-    loops = [[key for key, _ in state.rows.range(by=by, reverse=len(by) > 1)] for by in INDEXES]
+    loops = [[key for key, _ in loop_over(state.rows, by=by, reverse=len(by) > 1)] for by in INDEXES]
     notes = [(name, note.model_dump(exclude_unset=True), note._edits) for name, note in state.notes.items()]
     fields = state.total, state.zero, state.recent, state.groups, state.pair, state.dice and copy.copy(state.dice).random(), notes, state.highest
     return ascii((list(state.rows.range()), loops, sorted(state.counts.items()), fields))
@@ -227,13 +213,13 @@ def program(atomic: bool, indexes: list[Any]) -> Any:
 
 
 class Expected:
-    def __init__(self, is_atomic: bool) -> None:
+    def __init__(self, is_atomic: bool, level: int = 3) -> None:
         self.is_atomic = is_atomic
-        self.state = types.SimpleNamespace(**{**vars(program(False, [])()), "rows": Reference(), "counts": {}})
+        self.state = types.SimpleNamespace(**{**vars(program(False, [])()), "rows": Reference(level), "counts": {}})
 
     def run(self, seed: int, misfits: bool) -> str:
         rows, before = self.state.rows, copy.deepcopy({**vars(self.state), "rows": None})
-        before["rows"] = Reference({key: dataclasses.replace(row, tags=row.tags.copy()) for key, row in rows.items()})
+        before["rows"] = Reference(rows.level, {key: dataclasses.replace(row, tags=row.tags.copy()) for key, row in rows.items()})
         rows.loops.clear()
         try:
             result = RandomCommand(self.state, seed, misfits).run()
@@ -272,9 +258,11 @@ def without_warnings(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 @pytest.mark.parametrize("is_atomic", [False, True])
 @pytest.mark.parametrize("number", range(4))
 def test_replicas_with_and_without_indexes_and_a_plain_object_equal_dicts(is_atomic: bool, number: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    rng, expected, outcomes = random.Random(f"{SEED} {number} {is_atomic}"), Expected(is_atomic), collections.Counter[str]()
+    level = 2 + number % 2
+    rng, expected, outcomes = random.Random(f"{SEED} {number} {is_atomic}"), Expected(is_atomic, level), collections.Counter[str]()
+    monkeypatch.setattr(running, "host_level", level)  # The plain object follows it.
     choose_sizes(monkeypatch, rng)
-    clients = [OneReplica(program(is_atomic, indexes)) for indexes in (INDEXES, INDEXES[1:3], [])]
+    clients = [OneReplica(program(is_atomic, indexes), "level 3" if level == 3 else "finalized") for indexes in (INDEXES, INDEXES[1:3], [])]
     plain = clients[1].kind()
     with contextlib.ExitStack() as stack:
         served = [stack.enter_context(client.connect()) for client in clients]
@@ -316,7 +304,7 @@ def test_simulated_clusters_switch_to_other_indexes_and_to_or_from_atomic_comman
         state.run(rng.randrange(1 << 30), False)
 
     def has_right_indexes(state: Any) -> bool:
-        rows = Reference(state.rows.items())
+        rows = Reference(3, state.rows.items())
         return all([key for key, _ in state.rows.range(by=by)] == [key for key, _ in rows.range(by=by)] for by in INDEXES[1:3])
 
     old, new = program(not becomes_atomic, INDEXES[:2]), program(becomes_atomic, INDEXES[2:])

@@ -1,4 +1,4 @@
-"""The warning of a row that is also kept elsewhere."""
+"""The refusal of one object under two keys, and the warning of a row that is also kept elsewhere."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ class Slotted:
 def new_site() -> Any:
     """Returns a client of a new class, because each class warns once. ``run`` executes ``action``."""
 
-    @oarlock.replicated(local=["action", "aside"], strict=True)
+    @oarlock.replicated(local=["action", "aside"], strict=True, atomic=False)
     class Site:
         def __init__(self) -> None:
             self.users: Table[int, User] = Table()
@@ -107,7 +107,7 @@ def new_site() -> Any:
         def cached(self, key: int) -> User:
             return self.users[key]
 
-    client = OneReplica(Site)
+    client = OneReplica(Site, "level 3")
     with client.connect() as site:
         for key in range(3):
             site.store(key, User())
@@ -135,8 +135,6 @@ def hold_and_raise(site: Any) -> None:
 
 
 MISTAKES: dict[str, tuple[Callable[[Any], Any], str]] = {
-    "two tables": (lambda s: s.mails.update({1: s.users[1]}), "Site.mails and Site.users were given the same User"),
-    "two keys": (lambda s: s.users.update(dict.fromkeys([7, 8], User())), "two keys of Site.users were given the same User"),
     "a field": (lambda s: s.recent.append(s.users[1]), "Site.recent keeps a row of Site.users"),
     "an exception": (hold_and_raise, "Site.recent keeps a row of Site.users"),
     "a loop": (lambda s: s.recent.append(list(s.users.values())[-1]), "Site.recent keeps a row of Site.users"),
@@ -154,6 +152,17 @@ def test_a_row_that_is_kept_twice_gives_one_warning(mistake: str, shown: Any) ->
     assert shown() == [text]
     run(OneReplica(client.kind), lambda site: site.users.update({1: User()}), action)
     assert shown() == [text]
+
+
+@pytest.mark.parametrize(
+    "action, places",
+    [
+        (lambda site: site.mails.update({1: site.users[1]}), "Site.mails and Site.users"),
+        (lambda site: site.users.update(dict.fromkeys([7, 8, 9], User())), "two keys of Site.users"),
+    ],
+)
+def test_one_object_under_two_keys_fails_its_command(action: Any, places: str) -> None:
+    pytest.raises(TypeError, run, new_site(), action).match(f"^the command has run, but {places} were given the same User, [^(]*$")
 
 
 def keep_exception(site: Any) -> None:
@@ -230,12 +239,16 @@ ROWS = [
 
 
 @pytest.mark.parametrize("hint, row, can_change", ROWS)
-def test_only_a_row_that_can_change_gives_a_warning(hint: Any, row: Any, can_change: bool, shown: Any) -> None:
-    Running(Table[int, hint]).write(lambda state: state.rows.update({1: row, 2: row}))
+def test_only_a_row_that_can_change_is_refused_or_gives_a_warning(hint: Any, row: Any, can_change: bool, shown: Any) -> None:
+    for level in 2, 3:
+        running, is_refused = Running(Table[int, hint], level=level, atomic=True), can_change and level == 3
+        with pytest.raises(TypeError, match="was undone, because two keys") if is_refused else contextlib.nullcontext():
+            running.write(lambda state: state.rows.update({1: row, 2: row}))
+        assert len(running.rows) == (0 if is_refused else 2)
     running = Running(Table[int, hint]).put(1, row)
     running.write(lambda state: setattr(state, "other", {"last": state.rows[1]}))
     running.write(lambda state: None)
-    assert len(shown()) == 2 * can_change
+    assert len(shown()) == can_change
 
 
 def test_a_large_state_and_a_long_loop_hide_no_held_row(shown: Any, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -260,9 +273,10 @@ def test_searches_that_find_nothing_become_rare(shown: Any, monkeypatch: pytest.
 
 
 def test_a_warning_that_cannot_be_shown_fails_no_command(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
-    running = Running(Table[int, User])
+    running = Running(Table[int, User]).put(1, User())
     monkeypatch.setattr(warnings, "showwarning", lambda *_: 1 / 0)
-    assert running.write(lambda state: state.rows.update(dict.fromkeys([1, 2], User())) or "done") == "done"
+    running.write(lambda state: setattr(state, "other", [state.rows[1]]))
+    assert running.write(lambda state: "done") == "done"
     assert HELD in caplog.text
 
 
@@ -322,15 +336,20 @@ class PlainSite:
 
 
 @pytest.mark.seeded
-def test_random_commands_warn_exactly_if_a_dict_would_share_a_row(shown: Any) -> None:
+def test_random_commands_fail_or_warn_exactly_if_a_dict_would_share_a_row(shown: Any) -> None:
     rng, outcomes = random.Random(SEED), collections.Counter[bool]()
     for _ in range(400 if SEED else 25):
         client, oracle, before = new_site(), PlainSite(), len(shown())
         for _ in range(10):
             command = functools.partial(random_command, rng.randrange(1 << 30))
-            run(client, command)
             with contextlib.suppress(LookupError):
                 command(oracle)
+            rows = [*oracle.users.values(), *oracle.mails.values()]
+            if len(set(map(id, rows))) < len(rows):
+                pytest.raises(TypeError, run, client, command).match("were given the same User")
+                outcomes[True] += 1
+                break
+            run(client, command)
             is_shared = oracle.shares_a_row()
             assert bool(shown()[before:]) == is_shared, command
             assert client.replica.state.users == oracle.users

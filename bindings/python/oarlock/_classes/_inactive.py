@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Any, Optional
 
-from .._locks import Mutex
+from .._locks import changing_classes
 from .._values._codecs import empty_value, initial_value
 from .._values._empty_fields import collecting, is_default
 from .._values._objects import RESOURCES, attributes_of
@@ -22,8 +22,6 @@ from .._values._records import FIELDS_SET, MODEL_SLOTS, ModelRecord, watched_fie
 from .._values._state import Writer
 from .._values._types import SCALARS, Field, Type, default_of
 from ._ordinary_classes import is_ordinary
-
-_lock = Mutex()  # The servers of one process share their classes.
 
 # Above these figures, hiding the inactive fields costs more than a few milliseconds.
 COPY_SECONDS_MAX = 0.005
@@ -59,7 +57,7 @@ class HiddenFields:
         holds the known initial values, by path and name."""
         read: set[str] = set()
         counter = itertools.count()
-        with _lock, ExitStack() as stack:
+        with changing_classes, ExitStack() as stack:
             stack.callback(watched_fields.clear)
             for t in self.types:
                 watched_fields[t.cls] = t.inactive.union(watched_fields.get(t.cls, ()))

@@ -54,18 +54,19 @@ class Declaration:
         self._items = frozenset((f"{self.path} {self.kind}", *row_items))
         self.indexes: tuple[Names, ...] = ()  # Only a new state has them, so ``require_new_tables`` sets them.
 
-    def indexed_fields(self, names: Names, in_command: bool = False) -> list[Field]:
-        """Raises TypeError unless the rows have these fields, with types that an index can order."""
+    def indexed_fields(self, names: Names, is_restricted: bool = False) -> list[Field]:
+        """Raises TypeError unless the rows have these fields, with types that an index can order. For ``is_restricted``, see
+        ``_needs_declared_index``."""
         fields = {field.name: field for field in self.row.fields if not self.row.optional}
         for name in names:
             if name not in fields:
                 raise TypeError(f"{self.where} cannot have an index by {name!r:.100}: its rows must be of one class with a field of that name")
-            if not can_be_indexed(fields[name].type.cls) or (in_command and self.needs_declared_index(name)):
-                raise TypeError(f"{fields[name].type.where} cannot be in an index: use a field of type {EARLIER_NAMES if in_command else INDEXED_NAMES}")
+            if not can_be_indexed(fields[name].type.cls) or (is_restricted and self._needs_declared_index(name)):
+                raise TypeError(f"{fields[name].type.where} cannot be in an index: use a field of type {EARLIER_NAMES if is_restricted else INDEXED_NAMES}")
         return [fields[name] for name in names]
 
-    def needs_declared_index(self, name: str) -> bool:
-        """In oarlock 0.9.0, a loop by a Decimal or a timedelta ended a command, and a replay must end it too. No program of
+    def _needs_declared_index(self, name: str) -> bool:
+        """In oarlock 0.9.0, a loop by a Decimal or a timedelta ended a command, so it does below level 3. No program of
         that release declares an index with such a field."""
         is_later = any(field.name == name and field.type.cls in LATER_CLASSES for field in self.row.fields)
         return is_later and not any(name in names for names in self.indexes)

@@ -1,4 +1,4 @@
-"""Warns of a row whose object is also kept elsewhere, where it becomes a copy (design/python-tables.md#held-rows)."""
+"""Finds a row whose object is also kept elsewhere, where it becomes a copy (design/python-tables.md#held-rows)."""
 
 from __future__ import annotations
 
@@ -78,17 +78,28 @@ class HeldRows:
         self._released: list[Kept] = []  # That command's rows, while there are suspects.
         self.credit = OBJECTS_MAX  # A search pays one for each object, and each command earns one.
 
+    def shared_rows(self, suspects: list[tuple[Rows, KeptRow]]) -> Iterator[tuple[str, str]]:
+        """Yields a table's name and a cause for each object that can change and is under several keys. Such an object is
+        always a suspect, so all replicas find the same."""
+        holders: dict[int, list[Rows]] = {}
+        for rows, (row, _) in suspects:
+            holders.setdefault(id(row), []).append(rows)
+        for rows, (row, _) in suspects:
+            if len(tables := holders.pop(id(row), [])) > 1 and self._classes[rows].can_change(row):
+                names = sorted({each.declared.where for each in tables})
+                places = " and ".join(names) if names[1:] else f"two keys of {names[0]}"
+                # This text is part of replicated results: do not reword it.
+                yield names[0], (
+                    f"{places} were given the same {type(row).__name__}, which a Table cannot share: "
+                    "keep the row in one place and its key in the other, or store a copy"
+                )
+
     def after_command(self, suspects: list[tuple[Rows, KeptRow]], released: list[Kept]) -> None:
         """``released`` has the command's objects, for each table in turn. Its arguments and its exception still exist."""
         for suspect in suspects:
             rows, (row, _) = suspect
-            if rows in self._reported or not self._classes[rows].can_change(row):
-                continue
-            first = self.suspects.setdefault(id(row), suspect)
-            if first is not suspect:
-                places = f"two keys of {rows.declared.where}" if first[0] is rows else f"{first[0].declared.where} and {rows.declared.where}"
-                self._report(rows, f"{places} were given the same {type(row).__name__}")
-                self._reported.add(first[0])
+            if rows not in self._reported and self._classes[rows].can_change(row):
+                self.suspects.setdefault(id(row), suspect)
         if self.suspects:
             for index, kept in enumerate(released):
                 if len(kept) > ROWS_MAX:

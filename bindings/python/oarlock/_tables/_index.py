@@ -5,16 +5,18 @@ An entry is the indexed values, the row's key, and the length of that key. As in
 
 from __future__ import annotations
 
+import datetime
 import enum
 import operator
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from .._ranges import Names, Place, is_ordered_enum, python_rank
+from .._levels import LevelRules
+from .._ranges import Names, Place, is_ordered_enum
 from .._values._types import Type
 from ._declarations import Declaration
-from ._index_order import value_writer
+from ._index_order import NAN_CLASSES, member_writer, value_writer
 from ._keys import key_codec
 from ._records import MARK, Records, escaped
 from ._row_codec import Shape
@@ -28,14 +30,6 @@ def stored_in(entry: bytes) -> bytes:
 
 def _has_aliases(t: Type) -> bool:
     return len({id(t.cls[name]) for name in t.members}) < len(t.members)
-
-
-def _has_other_order(cls: Any, write: Callable[[Any], bytes]) -> bool:
-    """Reports whether Python orders the members of an enum, and not as an index does."""
-    if not is_ordered_enum(cls):
-        return False
-    ranks = [python_rank(member) for member in sorted(cls.__members__.values(), key=write)]
-    return issubclass(cls, enum.Flag) or ranks != sorted(ranks)
 
 
 def _merged(runs: list[list[bytes]], check_stop: Callable[[], object]) -> Iterator[bytes]:
@@ -55,27 +49,40 @@ def _merged(runs: list[list[bytes]], check_stop: Callable[[], object]) -> Iterat
 class Index:
     """The entries for some fields. Raises TypeError unless the rows have those, with types that an index can order."""
 
-    def __init__(self, declared: Declaration, names: Names, shape: Shape) -> None:
+    def __init__(self, declared: Declaration, names: Names, shape: Shape, rules: LevelRules) -> None:
         self.names = names
-        types = [field.type for field in declared.indexed_fields(names)]
+        types, by_name = [field.type for field in declared.indexed_fields(names)], rules.has_simple_ranges
         active = [frozenset(name for name in t.members if shape.has(t, f"member={name}")) for t in types]
-        # The kinds of values that entries or bounds have ever had. Most indexes thus need no further check.
-        self.kinds: set[int] = set()
-        writers = [value_writer(t.cls, t.where, members, self.kinds) for t, members in zip(types, active)]
-        self._writers = [*writers, key_codec(declared.key, for_bounds=True).write]
-        self._write_values = self.write_bound if len(names) > 1 else writers[0]
+        self.has_nan = [t.cls in NAN_CLASSES for t in types]
+        # These only save work. Most indexes have never had a None or a NaN, or both kinds of times at one position.
+        self.missing_kinds: set[bytes] = set()  # It includes those of bounds.
+        self.time_kinds = {position: set[bytes]() for position, t in enumerate(types) if t.cls is datetime.datetime}
+
+        def writers(times: dict[int, set[bytes]]) -> Iterator[Callable[[Any], bytes]]:
+            for position, t in enumerate(types):
+                write_member = member_writer(t.cls, active[position], by_name) if issubclass(t.cls, enum.Enum) else None
+                yield value_writer(t.cls, t.where, write_member, self.missing_kinds, times.get(position, set()))
+
+        self._bound_writers = [*writers({}), key_codec(declared.key, for_bounds=True).write]
+        self._value_writers = list(writers(self.time_kinds))
+        self._write_values = self._write_each if len(names) > 1 else self._value_writers[0]
         self.values_of = operator.attrgetter(*names)
         self.entries = Records(bytes, has_sum=False)  # An entry is its own key.
-        # While these stay, so do the entries of all records: the values in older rows, and the names of members with aliases.
+        # While these stay, so do the entries of all records: the values in older rows, the names of members with aliases,
+        # and the order of enums.
         own = {path: default.data for path, default in declared.defaults.items()}
-        self.basis = [(shape.columns.get(t.path, own.get(t.path)), _has_aliases(t) and members) for t, members in zip(types, active)]
+        self.basis = [
+            (shape.columns.get(t.path, own.get(t.path)), _has_aliases(t) and members, by_name and is_ordered_enum(t.cls))
+            for t, members in zip(types, active)
+        ]
         self._has_enum = any(t.members for t in types)
-        self.reordered_enums = [position for position, t in enumerate(types) if _has_other_order(t.cls, writers[position])]
 
     def take_entries(self, other: Index) -> None:
         """Shares the entries of an index with the same basis."""
         self.entries = other.entries
-        self.kinds.update(other.kinds)
+        self.missing_kinds.update(other.missing_kinds)
+        for position, kinds in self.time_kinds.items():
+            kinds.update(other.time_kinds[position])
 
     def place_of(self, row: Any) -> Place:
         """Returns the indexed values, without the key."""
@@ -83,9 +90,13 @@ class Index:
         return values
 
     def write_bound(self, parts: tuple[Any, ...]) -> bytes:
-        if len(parts) > len(self._writers):
-            raise TypeError(f"a bound has {len(parts)} parts, but the index has only {len(self._writers)}, of which the key is the last")
-        return b"".join([write(part) for write, part in zip(self._writers, parts)])
+        writers = self._bound_writers
+        if len(parts) > len(writers):
+            raise TypeError(f"a bound has {len(parts)} parts, but the index has only {len(writers)}, of which the key is the last")
+        return b"".join([write(part) for write, part in zip(writers, parts)])
+
+    def _write_each(self, values: Place) -> bytes:
+        return b"".join([write(value) for write, value in zip(self._value_writers, values)])
 
     def entry(self, stored: bytes, values: Any) -> bytes:
         """Takes the result of ``values_of``. The length has 7 bits in each byte, so that it needs no escape."""

@@ -10,9 +10,9 @@ import decimal
 import enum
 import struct
 from collections.abc import Callable, Container
-from typing import Any
+from typing import Any, Optional
 
-from .._ranges import stored_name
+from .._ranges import is_ordered_enum, rank, stored_name
 from ._keys import EPOCH, INT_BYTES_MAX, MICROSECOND, PARTS
 
 INDEXED_NAMES = "int, float, Decimal, bool, str, bytes, UUID, date, datetime, timedelta or an enum"
@@ -20,12 +20,10 @@ INDEXED_NAMES = "int, float, Decimal, bool, str, bytes, UUID, date, datetime, ti
 LATER_CLASSES = decimal.Decimal, datetime.timedelta
 EARLIER_NAMES = "int, float, bool, str, bytes, UUID, date, datetime or an enum"
 
-NO_VALUE, NAIVE_TIME, AWARE_TIME = b"\1", b"\0\0", b"\0\1"  # The bytes of such a value begin with these.
+NO_VALUE, NAN_VALUE, NAIVE_TIME, AWARE_TIME = b"\1", b"\0\2", b"\0\0", b"\0\1"  # The bytes of such a value begin with these.
+NAN_CLASSES = float, decimal.Decimal
 
 _NAN = b"\2"
-
-# The kinds of values that can cause a warning. That of a time is its second byte, and the last one is None or NaN.
-BOTH_TIMES, MISSING = frozenset({NAIVE_TIME[1], AWARE_TIME[1]}), -1
 
 _write_int, _write_str = PARTS[int].write, PARTS[str].write
 _pack_double = struct.Struct(">Bd").pack
@@ -91,36 +89,41 @@ def can_be_indexed(cls: Any) -> bool:
     return cls in _WRITERS or (isinstance(cls, type) and issubclass(cls, enum.Enum))
 
 
-def enum_end(entry: bytes, at: int) -> int:
-    """Returns the end of the member that begins at an offset."""
-    return entry.index(b"\0\1", at + 1) + 2
+def member_writer(cls: Any, active: Container[str], by_name: bool) -> Callable[[Any], bytes]:
+    """Returns the writer of an enum. ``active`` has its active names."""
+    if is_ordered_enum(cls) and not by_name:  # It takes a plain number or string too, as Python's comparison does.
+        write = next(_WRITERS[base] for base in (int, float, str) if issubclass(cls, base))
+        return lambda value: write(rank(value)[1] if type(value) is cls else value)
+    names = {id(member): _write_str(stored_name(member, active)) for member in cls.__members__.values()}  # A member need not be hashable.
 
-
-def value_writer(cls: type, where: str, active: Container[str], kinds: set[int]) -> Callable[[Any], bytes]:
-    """Returns a function that raises TypeError for another class, and adds to ``kinds``. ``active`` has the active names of an enum."""
-    members = cls.__members__.values() if issubclass(cls, enum.Enum) else ()
-    names = {id(member): _write_str(stored_name(member, active)) for member in members}  # A member need not be hashable.
-
-    def write_member(value: Any) -> bytes:
+    def write_name(value: Any) -> bytes:
         if type(value) is not cls:
             raise TypeError
         return names.get(id(value)) or _write_str(stored_name(value, active))
 
-    write = _WRITERS.get(cls, write_member)
-    is_time, has_nan = cls is datetime.datetime, cls in (float, decimal.Decimal)
+    return write_name
+
+
+def value_writer(
+    cls: type, where: str, write_member: Optional[Callable[[Any], bytes]], missing: set[bytes], times: set[bytes]
+) -> Callable[[Any], bytes]:
+    """Returns a function that raises TypeError for another class. It adds the beginning of each None and NaN to ``missing``,
+    and that of each time to ``times``."""
+    write = write_member or _WRITERS[cls]
+    is_time, has_nan = cls is datetime.datetime, cls in NAN_CLASSES
 
     def write_value(value: Any) -> bytes:
         if value is None:
-            kinds.add(MISSING)
+            missing.add(NO_VALUE)
             return NO_VALUE
         try:
             data = write(value)
         except (TypeError, OverflowError):
             raise TypeError(f"an index has {type(value).__name__} for {where}, where {cls.__name__} is needed") from None
         if is_time:
-            kinds.add(data[0])
+            times.add(AWARE_TIME if data[0] else NAIVE_TIME)
         elif has_nan and data == _NAN:
-            kinds.add(MISSING)
+            missing.add(NAN_VALUE)
         return b"\0" + data
 
     return write_value

@@ -6,6 +6,7 @@ import functools
 from collections.abc import Callable, Mapping
 from typing import Any, Optional, TypeVar
 
+from .._running import running
 from .._table import Table
 from .._values._objects import set_attribute
 from .._values._schema import Schema
@@ -34,6 +35,7 @@ class PlainTableSet(TableSet):
         """Runs a command or a query."""
         try:
             self._store_outside_changes(state)
+            self.follow(running.rules)  # The object may be part of an application's own state machine.
             return self.as_command(lambda state, _: method())(state, None) if is_command else method()
         finally:
             self._command.thread = ANY_THREAD

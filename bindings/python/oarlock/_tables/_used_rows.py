@@ -6,43 +6,76 @@ import itertools
 import operator
 import types
 import weakref
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Collection, Iterable
 from sys import getrefcount
-from typing import Any
+from typing import Any, Optional
+
+from .._values._types import Type
+from ._assignments import listen, stop_listening
 
 KeptRow = tuple[Any, bytes]  # A command's object, with its present record. Holding this adds no reference to the object.
 Kept = dict[bytes, KeptRow]
 
 LOOPS_PER_SWEEP = 64  # Finding the free rows costs as much as several comparisons.
-HELD_ROWS_MAX = 1000  # If a sweep finds more rows that are not free, the application gets a warning.
+COMPARED_ROWS_MAX = 200  # If a sweep finds more rows that are not free, noticing their assignments costs less.
 
 _MISSING = object()
+_get = object.__getattribute__  # It bypasses the hooks of _assignments.
 
 
 def _references_of_a_free_row() -> tuple[int, int]:
     kept: KeptRow = types.SimpleNamespace(), b""
-    return getrefcount(kept[0]), getrefcount(kept[0].__dict__)
+    return getrefcount(kept[0]), getrefcount(_get(kept[0], "__dict__"))
 
 
 FREE, _FREE_DICT = _references_of_a_free_row()  # Python does not promise these numbers.
 
 
+def _has_free_dict(row: Any) -> bool:
+    return not type(row).__dictoffset__ or getrefcount(_get(row, "__dict__")) <= _FREE_DICT
+
+
 def _is_free(kept: KeptRow) -> bool:
     """Reports whether a command can reach a row's fields only by asking the table for it."""
-    if getrefcount(kept[0]) > FREE or weakref.getweakrefcount(kept[0]):
-        return False
-    return not hasattr(kept[0], "__dict__") or getrefcount(kept[0].__dict__) <= _FREE_DICT
+    return getrefcount(kept[0]) <= FREE and not weakref.getweakrefcount(kept[0]) and _has_free_dict(kept[0])
 
 
 class UsedRows:
-    """It may report a row that has not changed, so no result depends on a count of references."""
+    """It may report a row that has not changed, so no result depends on a count of references. It changes the class of the
+    rows only if ``will_close`` promises a call of ``close``."""
 
-    def __init__(self, names: Iterable[str], keys: Iterable[bytes], on_many_held: Callable[[], None]) -> None:
-        self._on_many_held = on_many_held
+    def __init__(self, row: Type, names: Iterable[str], keys: Iterable[bytes], will_close: bool) -> None:
+        self._row = row
         self.marked = dict.fromkeys(keys)  # The table has handed out, stored or deleted these since the last loop.
         self.names = frozenset(names)
         self._loops = 0
+        self._listens: Optional[bool] = None if will_close else False  # It is None until the command holds many rows.
+        self._noticed: dict[int, dict[bytes, None]] = {}  # The keys of the held rows that need no comparison, by their ids.
         self._forget()
+
+    def close(self) -> None:
+        if self._listens:
+            stop_listening(self._row, self._before_change)
+
+    def _before_change(self, row: Any) -> None:
+        self.marked.update(self._noticed.pop(id(row), ()))
+
+    def _to_compare(self, held: list[bytes], kept: Kept) -> list[bytes]:
+        """Returns those of the held rows whose changes nothing else would show."""
+        cls = self._row.cls
+        if issubclass(cls, tuple):
+            return [stored for stored in held if type(kept[stored][0]) is not cls]
+        if self._listens is None and len(held) > COMPARED_ROWS_MAX:
+            self._listens = listen(self._row, self.names, self._before_change)
+        if not self._listens:
+            return held
+        compared = []
+        for stored in held:
+            if type(row := kept[stored][0]) is cls and _has_free_dict(row):
+                self._noticed.setdefault(id(row), {})[stored] = None
+            else:
+                compared.append(stored)
+        return compared
 
     def _forget(self) -> None:
         # These are parallel lists, so that comparing them runs no Python code.
@@ -74,9 +107,7 @@ class UsedRows:
         if self._loops % LOOPS_PER_SWEEP == 0:
             candidates = dict.fromkeys([*self._keys, *changed])
             self._forget()
-            watched = [stored for stored in candidates if stored in kept and not _is_free(kept[stored])]
-            if len(watched) > HELD_ROWS_MAX:
-                self._on_many_held()
+            watched = self._to_compare([stored for stored in candidates if stored in kept and not _is_free(kept[stored])], kept)
         for stored in watched:
             if stored in kept:
                 self._watch(stored, kept[stored][0])

@@ -27,11 +27,15 @@ RESOURCES = (
 )  # fmt: skip
 
 
+class SlotWrapper:
+    """The base of a descriptor that stands in for a slot."""
+
+
 @functools.lru_cache(maxsize=1024)
 def slots_of(cls: type) -> tuple[str, ...]:
     """Returns the names of the slots of a class and its bases."""
     own = (base for base in cls.__mro__ if "__slots__" in vars(base))
-    return tuple(name for base in own for name, value in vars(base).items() if isinstance(value, types.MemberDescriptorType))
+    return tuple(name for base in own for name, value in vars(base).items() if isinstance(value, (types.MemberDescriptorType, SlotWrapper)))
 
 
 def attributes_of(instance: Any) -> dict[str, Any]:
