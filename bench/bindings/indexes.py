@@ -28,6 +28,9 @@ TURNS = 15
 WRITES = 1000  # In one turn.
 BATCH = 1000
 
+# A class with a Table is atomic by default, which 0.10.0 must be asked for.
+ATOMIC = {"atomic": True} if oarlock.__version__ == "0.10.0" else {}
+
 rng = random.Random(1)  # A second series of the same writes would change no row.
 
 Work = Callable[[], float]  # It returns the processor seconds of one turn.
@@ -90,7 +93,7 @@ def shop_with(container: Any, indexes: Any = None, **options: Any) -> Any:
     return Shop
 
 
-@oarlock.replicated(strict=True)
+@oarlock.replicated(strict=True, atomic=False)
 class ShopByHand:
     def __init__(self) -> None:
         self.orders: oarlock.Table[int, Order] = oarlock.Table()
@@ -159,12 +162,13 @@ def loops(replica: oarlock.Replica, name: str, count: int) -> Work:
 
 
 def indexed_shop(rows: int) -> oarlock.Replica:
-    return filled(shop_with(oarlock.Table, ["customer", "due"]), rows)
+    return filled(shop_with(oarlock.Table, ["customer", "due"], **ATOMIC), rows)
 
 
 # The last release runs these too. Each takes the number of rows.
 RELEASED_WORK: dict[str, Callable[[int], Work]] = {
-    "a write to a Table": lambda rows: writes(filled(shop_with(oarlock.Table), rows), "postpone", rows),
+    "a write to a Table": lambda rows: writes(filled(shop_with(oarlock.Table, **ATOMIC), rows), "postpone", rows),
+    "a write to a Table that is not atomic": lambda rows: writes(filled(shop_with(oarlock.Table, atomic=False), rows), "postpone", rows),
     "a write to a dict": lambda rows: writes(filled(shop_with(dict), rows), "postpone", rows),
     "a write to an indexed field": lambda rows: writes(indexed_shop(rows), "postpone", rows),
     "a command that finds one row by an index": lambda rows: loops(indexed_shop(rows), "claim", 1),
@@ -183,7 +187,7 @@ def compare(title: str, aim: str, *variants: Work, turns: int = TURNS) -> None:
 
 def compare_with_indexes_by_hand(rows: int) -> None:
     indexes = ["customer", "due"]
-    kind, atomic_kind = shop_with(oarlock.Table, indexes), shop_with(oarlock.Table, indexes, atomic=True)
+    kind, atomic_kind = shop_with(oarlock.Table, indexes, atomic=False), shop_with(oarlock.Table, indexes, atomic=True)
     indexed, atomic, by_hand, bare = (filled(each, rows) for each in (kind, atomic_kind, ShopByHand, shop_with(oarlock.Table)))
     compare("a write to an indexed field ÷ indexes by hand", "1.25", writes(indexed, "postpone", rows), writes(by_hand, "postpone", rows))
     compare("a write to another field ÷ indexes by hand", "", writes(indexed, "pay", rows), writes(by_hand, "pay", rows))

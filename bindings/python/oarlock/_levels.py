@@ -47,6 +47,12 @@ class LevelRules:
         self.restricts_loops = level < 3
         # One object that is under two keys when its command ends becomes two rows.
         self.copies_shared_rows = level < 3
+        # A class with a table is atomic only with atomic=True.
+        self.needs_atomic_option = level < 3
+        # An atomic command stays although its result is too large for its caller.
+        self.keeps_large_results = level < 3
+        # An undo empties each local attribute that looks derived, even one that after_restore assigns, or that holds a field.
+        self.empties_all_locals = level < 3
 
         # A call finds the decimal context, and the other context variables, as earlier calls have left them.
         self.keeps_context = level < 3

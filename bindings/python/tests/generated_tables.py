@@ -347,7 +347,8 @@ class Program(Oracle):
         kind = dataclasses.make_dataclass("State", fields, namespace=namespace)
         renamed = {old: new for old, new in self._renamed.items() if old.rpartition(".")[2] != new}
         dropped = [t.first_name for t, _ in tables if t.dropped <= generation]
-        self.kind: Any = oarlock.replicated(dropped=dropped, renamed=renamed, atomic=atomic, local=["tally"] if constructor else [])(kind)
+        local = ["tally"] if constructor else []  # Its method only fills it, so an undo must guess.
+        self.kind: Any = oarlock.replicated(dropped=dropped, renamed=renamed, atomic=atomic, local=local, unchecked=local)(kind)
 
     def replica(self) -> oarlock.Replica:
         return oarlock.Replica(self.kind)

@@ -56,7 +56,7 @@ class Account:
 def refused_row() -> type:
     """A row that does not fit its type keeps its value, and the command's other changes stay."""
 
-    @oarlock.replicated(application="faults")
+    @oarlock.replicated(application="faults", atomic=False)
     class Bank:
         def __init__(self) -> None:
             self.accounts: oarlock.Table[str, Account] = oarlock.Table()
@@ -285,7 +285,7 @@ class Budget:
 def undo_doubles() -> type:
     """An undo does not empty this local attribute of an inner object, so after_restore adds to it again."""
 
-    @oarlock.replicated(application="faults", atomic=True, local=["Budget.spent"])
+    @oarlock.replicated(application="faults", atomic=True, local=["Budget.spent"], unchecked=["Budget.spent"])
     class Household:
         def __init__(self) -> None:
             self.budget: Budget = Budget()

@@ -1,5 +1,5 @@
-"""The application that wrote tables.zip and tables.json in internal/compat/testdata. It must run on 0.8.0, and behave as it
-did then. With a directory as its argument, it writes both files there."""
+"""The application that wrote tables.zip and tables.json in internal/compat/testdata. It must behave as it
+did on 0.8.0. With a directory as its argument, it writes both files there."""
 
 import contextlib
 import dataclasses
@@ -92,7 +92,7 @@ def program(second: bool) -> type:
             return [repr((self.fines, self.last)), *(repr(row) for table in tables for row in table.items())]
 
     Library.__annotations__ = {"fines": decimal.Decimal, "last": Union[int, str]} if second else {"fines": int, "last": int}
-    return oarlock.replicated(application="library", strict=True, dropped=["drafts"] if second else [])(Library)
+    return oarlock.replicated(application="library", strict=True, atomic=False, dropped=["drafts"] if second else [])(Library)
 
 
 class JournaledReplica(oarlock.Replica):

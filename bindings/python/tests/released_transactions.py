@@ -1,8 +1,9 @@
-"""A program with a table whose commands are not atomic. It must run on 0.8.0."""
+"""A program with a table and no option, so its commands are not atomic at level 2. It must run on 0.8.0."""
 
 import dataclasses
 import io
 import random
+import sys
 import zlib
 from typing import Any
 
@@ -39,8 +40,17 @@ def program() -> Any:
 def print_history(seed: int) -> None:
     """Prints the outcome of commands, many of which fail half way."""
     replica = oarlock.Replica(program())
-    print(replica.schema())
+    items = sorted({*replica.schema(), "state atomic=from-level-3"})  # A server that goes back to a release may find this item.
+    replica._set_level(2)
+    replica.set_schema(items, False)
+    print(items)
     for step in range(100 * seed, 100 * seed + 100):
         result = replica.apply(oarlock.Entry(1, 1, 1, replica.model.methods["shuffle"].encode_call((step,), {})))
         replica.snapshot(data := io.BytesIO())
         print(result, replica.state_hash(), zlib.crc32(data.getvalue()))
+
+
+def serve(path: str, server: int) -> None:
+    """Runs a server until its input ends."""
+    with oarlock.serve(program(), path, server):
+        sys.stdin.read()

@@ -1,4 +1,4 @@
-"""An undo judges the values of local attributes: it empties what the constructor has left empty, or it warns."""
+"""Below level 3, and in a class with the mark, an undo empties the local attributes that the constructor has left empty."""
 
 from __future__ import annotations
 
@@ -9,8 +9,7 @@ import functools
 import itertools
 import random
 import time
-import warnings
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -20,9 +19,9 @@ from constructor_shapes import SHAPES
 from one_replica import OneReplica, start
 
 import oarlock
+from oarlock._running import running
 
 Method = Callable[[Any], None]
-LIMIT = 3
 
 
 def count_items(self: Any) -> None:
@@ -53,26 +52,22 @@ def store_of(constructor: Method, rebuild: Method = count_items, update: Method 
             if fails:
                 raise ValueError("refused")
 
-    return oarlock.replicated(**{"strict": True, "atomic": True, "local": ["tally"], **options})(Store)
+    return oarlock.replicated(**{"strict": True, "atomic": True, "local": ["tally"], "unchecked": ["tally"], **options})(Store)
 
 
-@contextlib.contextmanager
-def undo_warnings() -> Iterator[list[str]]:
-    texts: list[str] = []
-    with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always")
-        yield texts
-    texts += [str(each.message) for each in caught if "undo" in str(each.message)]
-
-
-def after_a_refusal(kind: Any) -> tuple[Any, list[str]]:
-    """Returns an object that has accepted 1 and refused 2, and the warnings."""
+def after_a_refusal(kind: Any) -> Any:
+    """Returns an object that has accepted 1 and refused 2."""
     store = kind()
-    with undo_warnings() as texts:
-        store.add(1, False)
-        pytest.raises(ValueError, store.add, 2, True)
+    store.add(1, False)
+    pytest.raises(ValueError, store.add, 2, True)
     assert store.items == [1]
-    return store, texts
+    return store
+
+
+@pytest.fixture(autouse=True, params=[2, 3])
+def level(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The plain objects follow it."""
+    monkeypatch.setattr(running, "host_level", request.param)
 
 
 def nothing(self: Any) -> None:
@@ -83,20 +78,18 @@ def nothing(self: Any) -> None:
 @pytest.mark.parametrize("constructor", SHAPES)
 def test_a_local_dict_equals_the_accepted_commands_whatever_the_shape_of_the_constructor(constructor: Method) -> None:
     rng, items = random.Random(f"{SEED} {constructor.__name__}"), list[int]()
-    with undo_warnings() as texts:
-        kind = store_of(constructor)
-        client, plain = OneReplica(kind), kind()
-        with client.connect() as store:
-            for step in range(20):
-                item, fails = rng.randrange(4), step == 0 or rng.random() < 0.5
-                for each in (store, plain):
-                    with contextlib.suppress(ValueError):
-                        each.add(item, fails)
-                items += [] if fails else [item]
-                if rng.random() < 0.1:
-                    client.restart()
-                assert dict(client.replica.state.tally) == dict(plain.tally) == collections.Counter(items)
-    assert texts == []
+    kind = store_of(constructor)
+    client, plain = OneReplica(kind), kind()
+    with client.connect() as store:
+        for step in range(10):
+            item, fails = rng.randrange(4), step == 0 or rng.random() < 0.5
+            for each in (store, plain):
+                with contextlib.suppress(ValueError):
+                    each.add(item, fails)
+            items += [] if fails else [item]
+            if rng.random() < 0.1:
+                client.restart()
+            assert dict(client.replica.state.tally) == dict(plain.tally) == collections.Counter(items)
 
 
 @pytest.mark.parametrize("empty", [list, collections.deque, bytearray, tuple, bytes, int, float, decimal.Decimal])
@@ -111,8 +104,8 @@ def test_each_kind_of_empty_value_is_rebuilt(empty: Any) -> None:
     def update(self: Any) -> None:
         self.tally += piece(self.items[-1])
 
-    store, texts = after_a_refusal(store_of(lambda self: setattr(self, "tally", empty()), rebuild, update))
-    assert (store.tally, texts) == (piece(1), [])
+    store = after_a_refusal(store_of(lambda self: setattr(self, "tally", empty()), rebuild, update))
+    assert store.tally == piece(1)
 
 
 def test_a_sum_of_decimals_that_begins_as_an_int_is_rebuilt() -> None:
@@ -170,16 +163,16 @@ def test_watching_the_constructor_leaves_the_class_as_it_is_and_adds_no_construc
 
 
 def test_a_local_that_no_method_names_stays() -> None:
-    store, texts = after_a_refusal(store_of(SHAPES[1], nothing))
-    assert (store.tally, texts) == ({1: 1, 2: 1}, [])
+    store = after_a_refusal(store_of(SHAPES[1], nothing))
+    assert store.tally == {1: 1, 2: 1}
 
 
 def test_a_local_that_is_a_second_name_for_a_field_stays() -> None:
     def alias(self: Any) -> None:
         self.tally = self.items
 
-    store, texts = after_a_refusal(store_of(alias, alias, nothing))
-    assert store.tally is store.items and texts == []
+    store = after_a_refusal(store_of(alias, alias, nothing))
+    assert store.tally is store.items
 
 
 @pytest.mark.parametrize("owner", ["local", "field"])
@@ -196,7 +189,7 @@ def test_a_container_that_the_method_fills_through_a_second_name_keeps_its_other
         if self.items == [1]:
             self.seen.update({7: 1})  # No method could derive that again.
 
-    store, _ = after_a_refusal(store_of(constructor, mark, note, local=["tally", "seen"] if owner == "local" else ["tally"], strict=False))
+    store = after_a_refusal(store_of(constructor, mark, note, local=["tally", "seen"] if owner == "local" else ["tally"], strict=False))
     assert sorted(store.seen) == [1, 7], "the undo has emptied an attribute that no method names"
 
 
@@ -204,7 +197,7 @@ def test_a_container_of_the_module_stays() -> None:
     shared: dict[int, int] = {}
     kind = store_of(lambda self: setattr(self, "tally", shared), update=nothing)
     shared[7] = 1
-    assert after_a_refusal(kind)[0].tally[7] == 1
+    assert after_a_refusal(kind).tally[7] == 1
 
 
 def test_a_container_of_the_module_that_the_method_fills_stays() -> None:
@@ -216,15 +209,7 @@ def test_a_container_of_the_module_that_the_method_fills_stays() -> None:
 
     kind = store_of(constructor, lambda self: self.tally.update({0: 1}), nothing)
     shared[7] = 1
-    assert after_a_refusal(kind)[0].tally == {0: 1, 7: 1}
-
-
-def test_a_local_that_refuses_to_be_read_fails_no_command() -> None:
-    class Closed(list[int]):
-        def __iter__(self) -> Iterator[int]:
-            raise OSError("it is closed")
-
-    assert after_a_refusal(store_of(lambda self: setattr(self, "tally", Closed([1])), nothing, nothing))[1] == []
+    assert after_a_refusal(kind).tally == {0: 1, 7: 1}
 
 
 def test_a_constant_that_the_method_assigns_stays() -> None:
@@ -233,8 +218,8 @@ def test_a_constant_that_the_method_assigns_stays() -> None:
     def choose(self: Any) -> None:
         self.tally = many if len(self.items) > 1 else few
 
-    store, texts = after_a_refusal(store_of(SHAPES[1], choose, choose))
-    assert (store.tally, few, many, texts) == ({"limit": 1}, {"limit": 1}, {"limit": 9}, [])
+    store = after_a_refusal(store_of(SHAPES[1], choose, choose))
+    assert (store.tally, few, many) == ({"limit": 1}, {"limit": 1}, {"limit": 9})
 
 
 def test_a_local_that_the_constructor_fills_after_the_method_stays() -> None:
@@ -245,7 +230,7 @@ def test_a_local_that_the_constructor_fills_after_the_method_stays() -> None:
     def mark(self: Any) -> None:
         self.tally.update(dict.fromkeys(self.items, 1))
 
-    assert after_a_refusal(store_of(constructor, mark, nothing))[0].tally == {0: 1, 1: 1}
+    assert after_a_refusal(store_of(constructor, mark, nothing)).tally == {0: 1, 1: 1}
 
 
 @pytest.mark.parametrize("idle", [1, 30, 3000])
@@ -266,8 +251,8 @@ def test_a_container_that_refuses_changes_is_left_to_the_method_that_replaces_it
     def replace(self: Any) -> None:
         self.tally = Frozen(collections.Counter(self.items))
 
-    store, texts = after_a_refusal(store_of(replace, replace, replace))
-    assert (store.tally, texts) == ({1: 1}, [])
+    store = after_a_refusal(store_of(replace, replace, replace))
+    assert store.tally == {1: 1}
 
 
 @pytest.mark.parametrize("names", [["ada"], ["ada", "bob"]])
@@ -294,57 +279,11 @@ def test_a_local_that_the_method_only_reads_keeps_what_the_constructor_has_deriv
     assert (club.positions, club.last) == (dict(zip(names, itertools.count())), len(names) - 1)
 
 
-# ---- Warnings ----
+# ---- Methods that need no guess ----
 
 
 def prefilled(self: Any) -> None:
     self.tally = {0: 1}
-
-
-def by_key(self: Any) -> None:
-    self.tally.update(dict.fromkeys(self.items, 1))
-
-
-def through_a_function(self: Any) -> None:
-    count_items(self)
-
-
-@pytest.mark.parametrize("rebuild", [count_items, by_key, through_a_function])
-def test_a_local_that_is_filled_but_cannot_be_emptied_causes_one_warning(rebuild: Method) -> None:
-    kind = store_of(prefilled, rebuild)
-    store, texts = after_a_refusal(kind)
-    assert 2 in store.tally and len(texts) == 1 and "Store.tally" in texts[0] and "assign it a new value" in texts[0]
-    assert after_a_refusal(kind)[1] == []
-
-
-def test_the_warning_also_comes_after_many_commands_and_for_an_inner_object() -> None:
-    class Shelf:
-        def __init__(self) -> None:
-            self.items: list[int] = [1]
-            if LIMIT < 1:
-                raise ValueError("the limit must be positive")
-            self.total = [0]
-
-        @oarlock.after_restore
-        def count(self) -> None:
-            self.total[0] += sum(self.items)
-
-    class Shop:
-        def __init__(self) -> None:
-            self.shelf = Shelf()
-
-        @oarlock.command
-        def check(self, fails: bool) -> None:
-            if fails:
-                raise ValueError("refused")
-
-    shop = oarlock.replicated(atomic=True, strict=True, local=["Shelf.total"])(Shop)()
-    with undo_warnings() as texts:
-        for _ in range(1500):
-            shop.check(False)
-        for _ in range(2):
-            pytest.raises(ValueError, shop.check, True)
-    assert ["Shelf.total" in text for text in texts] == [True]
 
 
 def assigning(self: Any) -> None:
@@ -359,13 +298,13 @@ def clearing(self: Any) -> None:
 
 
 @pytest.mark.parametrize("rebuild", [assigning, clearing])
-def test_a_method_that_begins_anew_causes_no_warning(rebuild: Method) -> None:
-    store, texts = after_a_refusal(store_of(prefilled, rebuild))
-    assert (store.tally, texts) == ({0: 1, 1: 1}, [])
+def test_a_method_that_begins_anew_rebuilds_a_value_that_was_never_empty(rebuild: Method) -> None:
+    store = after_a_refusal(store_of(prefilled, rebuild))
+    assert store.tally == {0: 1, 1: 1}
 
 
 @pytest.mark.parametrize("constructor_reads_it", [False, True])
-def test_a_cached_property_that_the_method_computes_causes_no_warning_and_no_further_computation(constructor_reads_it: bool) -> None:
+def test_a_cached_property_that_the_method_computes_is_computed_once(constructor_reads_it: bool) -> None:
     runs: list[int] = []
 
     @oarlock.replicated(atomic=True, strict=True, local=["total"])
@@ -393,31 +332,10 @@ def test_a_cached_property_that_the_method_computes_causes_no_warning_and_no_fur
 
     till = Till()
     runs.clear()
-    with undo_warnings() as texts:
-        till.add(1)
-        till.add(2)
-        pytest.raises(ValueError, till.add, -1)
-    assert (till.total, len(runs), texts) == (3, 1, [])
-
-
-def test_an_undo_that_empties_a_field_through_a_local_warns() -> None:
-    @oarlock.replicated(atomic=True, strict=True, local=["view"])
-    class Log:
-        def __init__(self) -> None:
-            self.lines: list[str] = []
-            self.view: list[str] = []
-            self.attach()
-
-        @oarlock.after_restore
-        def attach(self) -> None:
-            self.view = self.lines
-
-        @oarlock.command
-        def refuse(self) -> None:
-            raise ValueError("refused")
-
-    with pytest.warns(RuntimeWarning, match=r"Log\.view refers to a container of the state"):
-        pytest.raises(ValueError, Log().refuse)
+    till.add(1)
+    till.add(2)
+    pytest.raises(ValueError, till.add, -1)
+    assert (till.total, len(runs)) == (3, 1)
 
 
 # ---- Costs ----

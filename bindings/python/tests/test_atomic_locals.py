@@ -1,4 +1,4 @@
-"""After an undo, what a class derives from its state equals what a restore gives it."""
+"""After an undo, what a class with the mark derives from its state equals what a restore gives it."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import collections
 import contextlib
 import functools
 import random
-from dataclasses import dataclass
 from typing import Any
 
 import pytest
@@ -27,7 +26,11 @@ class Shelf:
             self.counts[item] = self.counts.get(item, 0) + 1
 
 
-@oarlock.replicated(atomic=True, local=["positions", "seen", "total", "prices", "log", "Shelf.counts"])
+# Release 0.9.0 runs this module too, and lacks the option.
+MARK: Any = {"unchecked": ["positions", "seen", "total", "Shelf.counts"]} if "unchecked" in str(oarlock.replicated.__doc__) else {}
+
+
+@oarlock.replicated(atomic=True, local=["positions", "seen", "total", "prices", "log", "Shelf.counts"], **MARK)
 class Store:
     """Its methods with after_restore fill what the constructor has left empty."""
 
@@ -95,7 +98,7 @@ def derived(store: Any) -> list[Any]:
 @pytest.mark.seeded
 @pytest.mark.parametrize("number", range(5))
 def test_derived_values_equal_those_of_the_commands_that_have_succeeded(number: int) -> None:
-    rng, client, items = random.Random(f"{SEED} {number}"), OneReplica(Store), list[int]()
+    rng, client, items = random.Random(f"{SEED} {number}"), OneReplica(Store, "level 3" if number % 2 else "finalized"), list[int]()
     with client.connect() as store:
         for _ in range(40):
             item, steps = rng.randrange(4), rng.randrange(6)
@@ -124,24 +127,3 @@ def test_an_undo_keeps_a_local_attribute_that_after_restore_does_not_use() -> No
     store = Store()
     pytest.raises(ValueError, store.add, 3, 1)
     assert (store.items, store.log) == ([], [3])
-
-
-@dataclass
-class Line:
-    count: int
-
-    def __post_init__(self) -> None:
-        self.double = 2 * self.count
-
-
-def test_an_outer_after_restore_does_not_end_the_warning_about_an_inner_local() -> None:
-    class Order:
-        def __init__(self) -> None:
-            self.lines: list[Line] = []
-
-        @oarlock.after_restore
-        def _nothing(self) -> None:
-            pass
-
-    with pytest.warns(RuntimeWarning, match=r"keeps its changes to the local Line\.double"):
-        oarlock.replicated(atomic=True, local=["Line.double"])(Order)

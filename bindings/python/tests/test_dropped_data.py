@@ -37,7 +37,7 @@ class LightCargo:
 FIELDS = [field.name for field in dataclasses.fields(Cargo)][1:]
 
 
-@oarlock.replicated
+@oarlock.replicated(atomic=False)
 @dataclasses.dataclass
 class Ship:
     whole: Cargo = dataclasses.field(default_factory=Cargo)
@@ -121,7 +121,7 @@ def release(*, ends: bool = False) -> Any:
                 self.email_table.update(self.emails)
                 self.emails.clear()
 
-    return oarlock.replicated(version=2 if ends else 1)(Accounts)
+    return oarlock.replicated(version=2 if ends else 1, atomic=False)(Accounts)
 
 
 def release_without_dict(version: int) -> Any:

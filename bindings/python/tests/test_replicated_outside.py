@@ -245,7 +245,7 @@ SHELF = """
 import oarlock
 from dataclasses import dataclass, field
 
-@oarlock.replicated(strict=True, local=["weight"])
+@oarlock.replicated(strict=True, local=["weight"], unchecked=["weight"])
 @dataclass
 class Shelf:
     books: list[int] = field(default_factory=list)

@@ -311,6 +311,24 @@ def test_commands_that_fail_half_way_and_are_not_atomic_have_the_results_bytes_a
     assert lines and lines == output_of(package_of_the_release, program).splitlines()
 
 
+@since("0.10.0")
+def test_a_class_with_a_table_is_not_atomic_in_a_mixed_cluster(package_of_the_release, make_config, tmp_path):
+    import released_transactions
+
+    config, failures = make_config(2), 0  # Each entry needs both servers.
+    config.write(path := tmp_path / "cluster.toml")
+    command = [sys.executable, "-c", f"import released_transactions as r; r.serve({str(path)!r}, 2)"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, cwd=HERE, env={**os.environ, "PYTHONPATH": str(package_of_the_release)}):
+        with oarlock.serve(released_transactions.program(), path, 1, timeout=TIMEOUT) as library, oarlock.Client(config) as client:
+            wait_until(lambda: client.upgrade(timeout=TIMEOUT).level == 2)
+            for seed in range(20):
+                try:
+                    library.shuffle(seed)
+                except (TypeError, ValueError):
+                    failures += 1
+            assert failures and not client.verify(timeout=TIMEOUT).differences
+
+
 @pytest.mark.seeded
 @pytest.mark.parametrize("release", ["0.9.0"], indirect=True)
 def test_classes_of_attrs_gain_only_defaults_and_keep_the_results_bytes_and_hashes_of_the_release(package_of_the_release):

@@ -111,7 +111,7 @@ def test_a_rollback_replays_the_entries_of_each_earlier_type() -> None:
 @pytest.mark.parametrize("has_table", [False, True])
 def test_a_field_widens_beside_a_table(has_table: bool) -> None:
     def release(hint: Any, *tables: Any) -> oarlock.Replica:
-        return oarlock.Replica(oarlock.replicated(strict=True)(dataclasses.make_dataclass("State", [("value", hint, 1), *tables])))
+        return oarlock.Replica(oarlock.replicated(strict=True, atomic=False)(dataclasses.make_dataclass("State", [("value", hint, 1), *tables])))
 
     def table() -> Any:
         return "rows", oarlock.Table[str, int], dataclasses.field(default_factory=oarlock.Table)

@@ -80,7 +80,7 @@ class User:
     friends: list[User] = field(default_factory=list)
 
 
-@oarlock.replicated
+@oarlock.replicated(atomic=False)
 @dataclass
 class Example:
     users: oarlock.Table[int, User] = field(default_factory=oarlock.Table)

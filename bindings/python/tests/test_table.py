@@ -240,7 +240,7 @@ TAGS = ["a constant, so a restore copies the state"]
 
 
 def test_a_migration_writes_rows_and_after_restore_finds_them() -> None:
-    @oarlock.replicated(version=2, local=["largest"])
+    @oarlock.replicated(version=2, local=["largest"], atomic=False)
     class First:
         def __init__(self) -> None:
             self.rows: Table[int, User] = Table()
@@ -322,7 +322,7 @@ def test_a_table_outside_the_fields_must_be_local_or_that_of_a_field() -> None:
             self.cache: Table[int, int] = Table()
 
     pytest.raises(TypeError, oarlock.replicated, State).match("State.cache holds a Table")
-    oarlock.replicated(local=["cache"])(State)
+    oarlock.replicated(local=["cache"], atomic=False)(State)
 
 
 def test_importing_all_names_keeps_the_table_of_another_library() -> None:

@@ -14,7 +14,7 @@ from oarlock._msgpack import pack
 from oarlock.testing import Cluster
 
 
-@oarlock.replicated(application="shop")
+@oarlock.replicated(application="shop", atomic=False)
 class First:
     def __init__(self) -> None:
         self.orders: oarlock.Table[int, None] = oarlock.Table()
@@ -30,7 +30,7 @@ class First:
         self.orders[0] = None
 
 
-@oarlock.replicated(application="shop")
+@oarlock.replicated(application="shop", atomic=False)  # An undo would leave its timer due.
 class Second:
     def __init__(self) -> None:
         self.orders: oarlock.Table[int, None] = oarlock.Table()

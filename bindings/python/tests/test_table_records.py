@@ -103,7 +103,7 @@ def test_the_bytes_of_keys_sort_as_the_keys_do(cls: type) -> None:
     require_order(encoded)
 
     values: list[Optional[Any]] = [*sorted([*keys, *(LONG_INTS if cls is int else ())]), None]
-    require_order(list(map(value_writer(cls, "a field", (), set()), values)))
+    require_order(list(map(value_writer(cls, "a field", None, set(), set()), values)))
 
 
 def require_order(encoded: list[bytes]) -> None:

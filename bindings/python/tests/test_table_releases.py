@@ -27,6 +27,7 @@ from oarlock._msgpack import pack, unpack
 from oarlock._tables import _records, _row_codec
 from oarlock._tables._declarations import Declaration
 from oarlock._tables._indexes import Indexes
+from oarlock._tables._initial_locals import InitialLocals
 from oarlock._tables._rows import Rows
 from oarlock._tables._table_set import TableSet
 from oarlock._tables._undo import FieldUndo
@@ -271,7 +272,7 @@ BUGS = {
     "tables are active before the first schema": (TableSet, "announce", lambda self, schema: schema.items and _announce(self, schema)),
     "an atomic program does not wait for the schema": (Program, "replica", _replica_that_follows_its_program),
     "an undo forgets the other fields": (FieldUndo, "undo", lambda *_: 0.0),
-    "an undo judges local attributes only by bytecode": (FieldUndo, "also_empty", lambda *_: None),
+    "an undo judges local attributes only by bytecode": (InitialLocals, "omit_shared", lambda self, _: self.empty.clear()),
     "an undo forgets a clear": (_records.Records, "become", lambda *_: None),
     "an undo forgets the entries of a cleared index": (Indexes, "put_back", lambda *_: None),
     "a loop overlooks the command's changes": (UsedRows, "take_changed", lambda *_: {}),

@@ -46,7 +46,9 @@ def changed_variables(program: Program) -> Iterator[Finding]:
     metric or a log, and one that a query changes is a cache."""
     by_commands, by_queries = _Uses(program, program.commands), _Uses(program, program.queries)
     for place, command in by_commands.changed.items():
-        if place in by_commands.read | by_queries.read and place not in by_queries.changed:
+        # A function or the method of an outer object may rebuild a local attribute too.
+        is_rebuilt = place.cure != _IN_FIELD and mention(run_after_restore(program), place.mark)
+        if place in by_commands.read | by_queries.read and place not in by_queries.changed and not is_rebuilt:
             yield Finding(place.mark, f"the command {command} changes {place.name}, which no snapshot holds, so a restart resets it: {place.cure}")
     only_used = (by_commands.used | by_queries.used) - by_commands.written - by_queries.written
     for t, name in _filled_locals(program) if only_used else ():

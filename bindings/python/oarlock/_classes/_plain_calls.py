@@ -47,7 +47,7 @@ def _wrapper(function: Any) -> Callable[..., Any]:
         model = getattr(type(self), "__oarlock_model__", None)
         # In a replica the schema decides, and not the program. Only the outermost call is undone.
         is_inner_call = running.group is not None or _calling.is_inside
-        if is_inner_call or model is None or not model.options.atomic:
+        if is_inner_call or model is None or not model.atomicity.holds_under(running.rules):
             return function(self, *arguments, **named)
         with _one_at_a_time:
             try:

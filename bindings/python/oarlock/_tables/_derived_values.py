@@ -10,7 +10,7 @@ import collections
 import dis
 import functools
 import inspect
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from types import CodeType, FunctionType
 from typing import Any
 
@@ -61,13 +61,6 @@ def names_used_after_restore(root: Type) -> set[str]:
     return {name for cls in classes for name in _attribute_names(_functions(cls, marked_names(cls)))}
 
 
-def names_only_assigned(root: Type) -> set[str]:
-    """Returns the attributes that the methods with ``after_restore`` assign, and never read. They cannot fill those."""
-    functions = (function for cls in {t.cls for t in root.walk() if t.has_fields} for function in _functions(cls, marked_names(cls)))
-    uses = [each for function in functions for each in _instructions(function.__code__) if each.opname in _ATTRIBUTE_USES]
-    return {each.argval for each in uses} - {each.argval for each in uses if each.opname.startswith("LOAD")}
-
-
 def _is_empty(expression: list[dis.Instruction]) -> bool:
     """Reports whether the instructions build an empty container or the number 0. Bytecode is there also without the source."""
 
@@ -105,7 +98,7 @@ def _is_zero(value: object) -> bool:
 
 
 class DerivedValues:
-    """What the objects of one class derive from the state. ``used`` is the result of ``names_used_after_restore``."""
+    """What the objects of one class derive from the state. It empties only attributes that are in ``used``."""
 
     def __init__(self, cls: type, local: frozenset[str], used: set[str]) -> None:
         members = {name: member for base in reversed(cls.__mro__) for name, member in vars(base).copy().items()}
@@ -116,15 +109,16 @@ class DerivedValues:
     def __bool__(self) -> bool:
         return bool(self.refilled or self.properties or self._methods)
 
-    def forget(self, instance: Any) -> None:
-        """Makes them as a restore leaves them. A container is emptied in place, because other objects may refer to it."""
+    def forget(self, instance: Any, spared: Container[int]) -> None:
+        """Makes them as a restore leaves them. A container is emptied in place, because other objects may refer to it.
+        ``spared`` has the ids of containers that must stay."""
         for method in self._methods:
             method.cache_clear()
         for name in self.properties:
             vars(instance).pop(name, None)
         for name in self.refilled:
             value = getattr(instance, name, None)
-            if isinstance(value, _CONTAINERS):
+            if isinstance(value, _CONTAINERS) and id(value) not in spared:
                 value.clear()
             elif type(value) is int:
                 set_local(instance, name, 0)

@@ -8,24 +8,23 @@ from __future__ import annotations
 import collections
 import dataclasses
 import enum
+import functools
 import operator
 import random
 from collections.abc import Callable, Iterator
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Optional
 
 from .._failures import text_of
-from .._values._after_restore import marked_names, rebuild_state
-from .._values._generator import per_type
+from .._levels import LevelRules
+from .._values._after_restore import rebuild_state
 from .._values._objects import attributes_of, set_attribute, slots_of
 from .._values._records import is_model
 from .._values._schema import ProgramMismatch
 from .._values._state import CLASSES, base_of
 from .._values._types import SCALARS, Type
-from .._warnings import show_warning
-from ._derived_values import DerivedValues, names_only_assigned, names_used_after_restore, set_local
+from ._derived_values import DerivedValues, names_used_after_restore, set_local
 from ._emptied_locals import EmptiedLocals, Filled
-from ._initial_locals import CONTAINERS, IMMUTABLES, local_value
-from ._unrestored_locals import REFILLS, Moment, UnrestoredLocals, Watched
+from ._initial_locals import IMMUTABLES
 
 _PRIVATE = "__pydantic_private__"
 
@@ -39,16 +38,6 @@ class _Step(NamedTuple):
 
 
 Saved = list[tuple[_Step, Any, list[Any]]]  # Each value with its contents. Those of a mapping are its keys, and then its values.
-
-
-class Locals(NamedTuple):
-    """What an undo needs to know of the local attributes before the command."""
-
-    filled: Filled
-    seen: Moment
-
-
-NO_LOCALS = Locals({}, [])
 
 
 def _pairs(contents: list[Any]) -> Iterator[tuple[Any, Any]]:
@@ -142,30 +131,19 @@ class FieldUndo:
     """It follows the classes of the values and not the annotations, which Python does not enforce. It enters all that a
     snapshot can store."""
 
-    def __init__(self, root: Type) -> None:
-        self._root = root
+    def __init__(self, root: Type, guessed: set[str], empty: dict[str, Any], spares_fields: bool) -> None:
+        """It tries to empty the local attributes in ``guessed``. ``empty`` has those that the constructor of the outermost
+        object has left empty, with their values."""
+        self._root, self._guessed, self._spares_fields = root, guessed, spares_fields
         self._local = {t.cls: t.local for t in root.walk() if t.kind in ("object", "BaseModel")}
         self._leaves = set(SCALARS)  # The classes whose values have nothing to undo.
         self._steps: dict[type, list[_Step]] = {}
-        self._used_after_restore = names_used_after_restore(root)
         self._derived: dict[type, DerivedValues] = {}
-        self._only_assigned = names_only_assigned(root)
-        self._emptied, self._unrestored = EmptiedLocals({}), UnrestoredLocals()
-        self._zeros: dict[str, Any] = {}  # DerivedValues resets these only if they hold an int or a float.
-        self._watched: dict[type, list[str]] = {}  # The local attributes that after_restore might fill without an emptying.
-        self._has_methods = any(marked_names(t.cls) for t in root.walk() if t.has_fields)
-        self._field_checks = REFILLS  # So many more undos look for a local attribute that is a field.
-        self.needs_locals = False  # Otherwise NO_LOCALS can stand for the result of ``locals_of``.
-
-    def also_empty(self, empty: dict[str, Any]) -> None:
-        """Takes the attributes that the constructor of the outermost object has left empty, with their values."""
-        root = self._root
-        derived = DerivedValues(root.cls, root.local, self._used_after_restore)
-        known = derived.refilled
-        named = {name: value for name, value in empty.items() if name in self._used_after_restore and name not in derived.properties}
-        self._emptied = EmptiedLocals({name: value for name, value in named.items() if name not in known})
-        self._zeros = {name: value for name, value in named.items() if name in known and type(value) in IMMUTABLES}
-        self.needs_locals = bool(self._emptied.empty)
+        derived = DerivedValues(root.cls, root.local, guessed)
+        named = {name: value for name, value in empty.items() if name in guessed and name not in derived.properties}
+        self.emptied = EmptiedLocals({name: value for name, value in named.items() if name not in derived.refilled})
+        # DerivedValues resets these only if they hold an int or a float.
+        self._zeros = {name: value for name, value in named.items() if name in derived.refilled and type(value) in IMMUTABLES}
 
     def _has_attributes(self, cls: type) -> bool:
         if dataclasses.is_dataclass(cls) or is_model(cls) or issubclass(cls, (*self._local, *self._root.ordinary_classes)):
@@ -178,10 +156,8 @@ class FieldUndo:
         if self._has_attributes(cls):
             local = frozenset[str]().union(*(self._local.get(base, ()) for base in cls.__mro__))
             steps += [_attributes(cls, local | {_PRIVATE}), _private_attributes(local)] if local and is_model(cls) else [_attributes(cls, local)]
-            if derived := DerivedValues(cls, local, self._used_after_restore):
+            if derived := DerivedValues(cls, local, self._guessed):
                 self._derived[cls] = derived
-            if self._has_methods and (watched := local - derived.refilled - derived.properties - self._only_assigned):
-                self._watched[cls], self.needs_locals = sorted(watched), True
         if not steps:
             self._leaves.add(cls)
         self._steps[cls] = steps
@@ -203,23 +179,9 @@ class FieldUndo:
                     pending += [item for item in contents if type(item) not in leaves]
         return saved, count
 
-    def locals_of(self, state: Any, saved: Saved) -> Locals:
-        """Call it after ``save``."""
-        filled = self._emptied.filled(state)
-        if self._unrestored.credit <= 0:
-            self.needs_locals = bool(self._emptied.empty)
-            return Locals(filled, [])
-        owners = {id(value): value for _, value, _ in saved}
-        watched = (
-            Watched(owner, name, name in self._used_after_restore)
-            for owner in owners.values()
-            for name in self._watched.get(type(owner), ())
-            if owner is not state or name not in self._emptied.empty
-        )
-        return Locals(filled, self._unrestored.look(watched, owners))
-
-    def undo(self, state: Any, saved: Saved, before: Locals, clock: Callable[[], float]) -> float:
-        """Puts back what has changed, and runs the methods that ``after_restore`` marks. Returns the time of those."""
+    def undo(self, state: Any, saved: Saved, filled: Optional[Filled], clock: Callable[[], float]) -> float:
+        """Puts back what has changed, and runs the methods that ``after_restore`` marks. Returns the time of those.
+        ``filled`` is what ``emptied`` has found before the command, if it has any attribute."""
         # Dicts and sets come last, because they need the old hashes of their keys.
         for step, value, contents in sorted(saved, key=lambda each: each[0].hashes_contents):
             present = step.contents_of(value)
@@ -227,62 +189,40 @@ class FieldUndo:
                 step.put_back(value, contents)
         started = clock()
         try:
-            if before is NO_LOCALS:
+            if filled is None:
                 self._run_methods(state, saved)
             else:
-                self._run_with_locals(state, saved, before)
+                self.emptied.rebuild(state, filled, {id(value) for _, value, _ in saved}, lambda: self._run_methods(state, saved))
         except Exception as error:  # Later commands would use local attributes that are half built.
             raise ProgramMismatch(
                 f"an after_restore method in {self._root.where} has failed after a command was undone: "
                 f"make it assign new values to the attributes that it rebuilds ({type(error).__name__}: {text_of(error)})"
             ) from error
-        if self._watched:
-            self._unrestored.after_undo()
-            self.needs_locals = self.needs_locals or self._unrestored.credit > 0
         return clock() - started
 
-    def _run_with_locals(self, state: Any, saved: Saved, before: Locals) -> None:
-        stored, watched = {id(value) for _, value, _ in saved}, [each for each, _ in before.seen]
-        failed = self._unrestored.look(watched, stored) if watched else []
-        self._emptied.rebuild(state, before.filled, stored, lambda: self._run_methods(state, saved))
-        if watched:
-            self._unrestored.compare(before.seen, failed, self._unrestored.look(watched, stored))
-
     def _run_methods(self, state: Any, saved: Saved) -> None:
-        if self._field_checks:
-            self._field_checks -= 1
-            self._warn_of_emptied_fields(saved)
+        spared = {id(value) for _, value, _ in saved} if self._guessed and self._spares_fields else ()
         for _, value, _ in saved if self._derived else ():
             if (derived := self._derived.get(type(value))) is not None:
-                derived.forget(value)
+                derived.forget(value, spared)
         for name, zero in self._zeros.items():
             if type(value := getattr(state, name, None)) in IMMUTABLES and value:
                 set_local(state, name, zero)
         rebuild_state(self._root, state)  # Even if nothing was put back: the command may have changed only a local attribute.
 
-    def _warn_of_emptied_fields(self, saved: Saved) -> None:
-        """oarlock 0.9.0 empties such a field too, and the results of old entries depend on that."""
-        stored = {id(value): value for _, value, _ in saved}
-        names = {
-            f"{type(owner).__name__}.{name}"
-            for owner in stored.values()
-            if type(owner) in self._derived
-            for name in self._derived[type(owner)].refilled
-            if id(value := local_value(owner, name)) in stored and isinstance(value, CONTAINERS)
-        }
-        for name in sorted(names):
-            self._field_checks = 0
-            show_warning(
-                f"the local {name} refers to a container of the state, which loses its data because an undo empties that attribute: "
-                "do not assign it an empty container in the constructor, but only set it in the method with after_restore"
-            )
+
+def prepare_undo(root: Type, empty: dict[str, Any], find_guessed: Callable[[Type], set[str]]) -> None:
+    """Must precede ``field_undo``. ``empty`` is as for FieldUndo, and ``find_guessed`` returns the attributes that
+    ``after_restore`` does not rebuild for certain."""
+
+    @functools.cache
+    def create(empties_all: bool) -> FieldUndo:
+        return FieldUndo(root, (names_used_after_restore if empties_all else find_guessed)(root), empty, spares_fields=not empties_all)
+
+    root.generated[FieldUndo] = create
 
 
-field_undo: Callable[[Type], FieldUndo] = per_type(FieldUndo)
-
-
-def locals_without_rebuild(root: Type, declared: set[str]) -> list[str]:
-    """Returns the local attributes that no ``after_restore`` method could set. ``declared`` has the entries of ``local``."""
-    names = {entry.rpartition(".")[2] for entry in declared}  # A type also lists its loggers and locks.
-    unused = names - names_used_after_restore(root)  # A method can also set the attributes of other objects.
-    return sorted({f"{t.cls.__name__}.{name}" for t in root.walk() if t.has_fields and not marked_names(t.cls) for name in t.local & unused})
+def field_undo(root: Type, rules: LevelRules) -> FieldUndo:
+    """Returns the undo of a class under some rules. Its replicas and its plain objects share it."""
+    undo: FieldUndo = root.generated[FieldUndo](rules.empties_all_locals)
+    return undo

@@ -25,7 +25,7 @@ def after_restore(method: F) -> F:
             self.by_name = {user.name: user for user in self.users}
 
     It runs whenever oarlock has rebuilt the object from a snapshot, an argument or a result. Call it from the constructor
-    too. A restore can then run it twice, so it must assign new values, and not add to the old ones. It must not change the
+    too. It must assign new values, and not add to the old ones, or the class is refused. It must not change the
     state. If it raises an exception, the restore or the call fails. In an atomic class, it also runs after each command that
     was undone, so it must not start a thread or open a connection.
     """

@@ -110,7 +110,7 @@ class Account:
 def journal() -> type:
     """Returns a ledger with tables, which need 0.8.0."""
 
-    @oarlock.replicated
+    @oarlock.replicated(atomic=False)  # The cluster and its oracle would activate the default at different commands.
     class Journal:
         def __init__(self) -> None:
             self.accounts: oarlock.Table[str, Account] = oarlock.Table()
