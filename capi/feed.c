@@ -75,7 +75,8 @@ static void destroy_feed(struct oar_feed_object *f) {
 static oar_status copy_options(oar_feed_options *o, const oar_feed_options *options, enum oar_type type) {
     memset(o, 0, sizeof *o);
     if (options != NULL) OAR_TRY(oar_struct_copy_in(o, sizeof *o, options, "oar_feed_options", sizeof *o));
-    if (o->flags & ~OAR_FEED_WITH_SNAPSHOTS) return oar_failed(OAR_ERR_FLAGS, "oar_feed_options.flags (%#x) contains an unknown flag", o->flags);
+    if (o->flags & ~(OAR_FEED_WITH_SNAPSHOTS | OAR_FEED_WITH_UNDONE))
+        return oar_failed(OAR_ERR_FLAGS, "oar_feed_options.flags (%#x) contains an unknown flag", o->flags);
     if (type == OAR_CLIENT && o->group != 0) return oar_failed(OAR_ERR_ARGUMENT, "group must be 0: a client's group is set by oar_client_open");
     if (o->chain != 0 && o->from == OAR_FEED_NOW) return oar_failed(OAR_ERR_ARGUMENT, "chain must be 0 if `from` is OAR_FEED_NOW");
     if (o->group == 0) o->group = OAR_GROUP_DEFAULT;

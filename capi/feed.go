@@ -7,6 +7,7 @@ import "C"
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -40,7 +41,28 @@ var (
 func feedOf(h C.uintptr_t) *feedBinding { return cgo.Handle(h).Value().(*feedBinding) }
 
 func feedOptions(o *C.oar_feed_options, log slog.Handler) feed.Options {
-	return feed.Options{Chain: uint64(o.chain), Snapshot: o.flags&C.OAR_FEED_WITH_SNAPSHOTS != 0, Log: log}
+	return feed.Options{
+		Chain: uint64(o.chain), Snapshot: o.flags&C.OAR_FEED_WITH_SNAPSHOTS != 0, Undone: o.flags&C.OAR_FEED_WITH_UNDONE != 0, Log: log,
+	}
+}
+
+// refusalFlags holds the OAR_COMMAND_ bits of the commands that the application refuses under the active schema.
+type refusalFlags uint32
+
+// set takes the output of a SET_SCHEMA item.
+func (f *refusalFlags) set(output []byte) {
+	*f = 0
+	if len(output) == int(unsafe.Sizeof(*f)) {
+		*f = refusalFlags(binary.NativeEndian.Uint32(output))
+	}
+}
+
+// MarksRefusals implements apply.Refuser.
+func (m hostMachine) MarksRefusals() (marks, undone bool) {
+	if m.refusals == nil {
+		return false, false
+	}
+	return *m.refusals&C.OAR_COMMAND_REFUSED != 0, *m.refusals&C.OAR_COMMAND_UNDONE != 0
 }
 
 // outageLog keeps a feed's warning for the message of its timeouts, because a client has no log. Only the feed's
@@ -170,6 +192,12 @@ func (f *feedBinding) put(ctx context.Context, items []feed.Item, from, chain ui
 		list[i] = C.oar_feed_item{
 			index: C.uint64_t(e.Index), term: C.uint64_t(e.Term), time: C.int64_t(e.Time), data_len: C.size_t(len(e.Command)),
 			chain: C.uint64_t(e.Chain), kind: C.uint32_t(e.Kind),
+		}
+		if e.Refused {
+			list[i].flags |= C.OAR_COMMAND_REFUSED
+		}
+		if e.Undone {
+			list[i].flags |= C.OAR_COMMAND_UNDONE
 		}
 		if len(e.Command) > 0 {
 			list[i].data = unsafe.Pointer(&data[head])

@@ -31,6 +31,7 @@ type pullHost struct {
 	topics      statemachine.Topics
 	admitted    typed.Shapes // commands with these shapes need no ADMIT item; used only by work that never overlaps
 	level       atomic.Uint64
+	refusals    refusalFlags
 
 	firstItem  sync.Once
 	awaitFirst func() error // waits for the snapshot that prepareWithoutWaiting queued; nil if there is none
@@ -44,6 +45,7 @@ func newPullHost(q *C.struct_oar_work_queue, group C.uint64_t, entries *entryBuf
 		partial: flags&C.OAR_PULL_PARTIAL != 0, inspects: flags&C.OAR_PULL_INSPECT != 0, pulled: true,
 	}
 	p := &pullHost{queue: q, group: group, entries: entries, noSnapshots: !features.snapshots}
+	features.refusals = &p.refusals
 	if features.partial {
 		p.applyFlags = C.OAR_APPLY_PARTIAL
 	}
@@ -351,18 +353,18 @@ func (p *pullHost) migrate(to uint64, entry statemachine.Entry) error {
 }
 
 func (p *pullHost) setSchema(active statemachine.Schema) error {
-	return p.runWithSchema(C.OAR_WORK_SET_SCHEMA, active)
+	return p.runWithSchema(C.OAR_WORK_SET_SCHEMA, active, p.refusals.set)
 }
 
 func (p *pullHost) changeSchema(next []string) error {
-	return p.runWithSchema(C.OAR_WORK_CHANGE_SCHEMA, statemachine.Schema{Items: next})
+	return p.runWithSchema(C.OAR_WORK_CHANGE_SCHEMA, statemachine.Schema{Items: next}, nil)
 }
 
-func (p *pullHost) runWithSchema(kind C.uint32_t, schema statemachine.Schema) error {
+func (p *pullHost) runWithSchema(kind C.uint32_t, schema statemachine.Schema, copyOutput func(data []byte)) error {
 	return withSchemaInC(schema.Items, func(items **C.char, count C.size_t) error {
 		item := p.newItem(kind)
 		item.work.schema, item.work.schema_count, item.work.flags = items, count, schemaFlags(schema)
-		_, err := p.submitAndWait(item, nil)
+		_, err := p.submitAndWait(item, copyOutput)
 		return err
 	})
 }

@@ -9,8 +9,9 @@
 //		next = item.Index + 1
 //	}
 //
-// A feed omits retries and all other entries that did not reach the state machine. It includes neither command results
-// nor timer events. Servers do not keep their log for a reader. See docs/build/feed.md.
+// A feed omits retries and all other entries that did not reach the state machine. By default it also omits the commands
+// that a model or a class has refused and undone. It includes neither command results nor timer events. Servers do not
+// keep their log for a reader. See docs/build/feed.md.
 package feed
 
 import (
@@ -65,6 +66,11 @@ type Item struct {
 	// ask for the next item. The bytes are verified only when Read returns io.EOF. After any other error, the feed
 	// continues with a new snapshot.
 	State io.Reader
+	// Refused is true if a model or a Python class has answered the command with an error. Unless Undone is true too, the
+	// command may still have changed the state. The commands of other state machines have neither mark.
+	Refused bool `json:",omitempty" msgpack:",omitempty"`
+	// Undone is true if the command was refused, and has changed nothing. Such an item arrives only with Options.Undone.
+	Undone bool `json:",omitempty" msgpack:",omitempty"`
 }
 
 // Options are the settings of a feed. The zero value suits most readers.
@@ -79,6 +85,8 @@ type Options struct {
 	// Log receives a warning if no server has served the feed for 5 s, and a note when the feed continues. Default: the
 	// node's logger for the feed of a node, and otherwise none.
 	Log slog.Handler `json:"-" msgpack:"-"`
+	// Undone makes the feed also deliver the commands that were refused and undone, as an audit trail needs.
+	Undone bool `json:",omitempty" msgpack:",omitempty"`
 }
 
 // Reader reads a feed in batches. Use it in place of Feed if you handle many items at once, or need a timeout for each

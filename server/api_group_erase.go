@@ -170,6 +170,7 @@ func (s *shared) removeGroupFiles(id raft.GroupID, names ...string) error {
 				return err
 			}
 		}
+		return apply.DeleteRefusalRecords(records, id)
 	}
 	return nil
 }

@@ -36,6 +36,8 @@ type feedLine struct {
 	Time    int64   `json:"time"`
 	Chain   string  `json:"chain"`
 	Command *[]byte `json:"command,omitempty"` // a pointer, so that an empty command is printed
+	Refused bool    `json:"refused,omitempty"`
+	Undone  bool    `json:"undone,omitempty"`
 }
 
 func newTail(group *groupFlag) *cobra.Command {
@@ -45,8 +47,11 @@ func newTail(group *groupFlag) *cobra.Command {
 		Long: "Prints the cluster's feed: each executed command once, in order, and each rollback. Retries and other log\n" +
 			"entries are omitted. The command runs until it is interrupted, and continues on another server after a\n" +
 			"failure. It needs the right to read the feed (rights.feed).\n\n" +
+			"If a model or a class has refused a command, the line has the kind undone, or refused if the command\n" +
+			"may have changed the state.\n\n" +
 			"--json prints one object per line, with the fields index, term, kind (command or rollback), time (cluster\n" +
-			"time in nanoseconds), chain (a hash of the log up to the entry) and command (in base64).\n\n" +
+			"time in nanoseconds), chain (a hash of the log up to the entry) and command (in base64). A refused\n" +
+			"command also has the field refused, and undone if it has changed nothing.\n\n" +
 			"Exit status 1: the feed does not have the index, or the cluster has lost printed entries.\n" +
 			"Exit status 5: there was no response within --timeout, or the request was refused.",
 	}, func(c *cobra.Command, path string, _ []string) (err error) {
@@ -118,7 +123,7 @@ func (t *tailer) run(ctx context.Context, from uint64) error {
 	if err != nil {
 		return err
 	}
-	o := feed.Options{Log: slog.NewTextHandler(stderr, nil)}
+	o := feed.Options{Undone: true, Log: slog.NewTextHandler(stderr, nil)}
 	if from == feed.Now {
 		from, o.Chain = end, chain
 		fmt.Fprintf(stderr, "waiting for commands from entry %d on\n", from)
@@ -172,12 +177,17 @@ func (t *tailer) nextBatch(ctx context.Context, r feed.Reader) ([]feed.Item, err
 func (t *tailer) print(item *feed.Item) error {
 	if !t.asJSON {
 		e := entryView{Index: raft.Index(item.Index), Term: raft.Term(item.Term), Kind: item.Kind.String(), Command: item.Command, bytes: len(item.Command)}
+		if item.Undone {
+			e.Kind = "undone"
+		} else if item.Refused {
+			e.Kind = "refused"
+		}
 		_, err := t.out.WriteString(e.formatLine())
 		return err
 	}
 	line := feedLine{Index: item.Index, Term: item.Term, Kind: item.Kind.String(), Time: item.Time, Chain: fmt.Sprintf("%016x", item.Chain)}
 	if item.Kind == feed.KindCommand {
-		line.Command = &item.Command
+		line.Command, line.Refused, line.Undone = &item.Command, item.Refused, item.Undone
 	}
 	return json.NewEncoder(t.out).Encode(line)
 }

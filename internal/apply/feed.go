@@ -21,21 +21,24 @@ import (
 
 const (
 	// feedRecordName is the name of the local record that stores the feed's marks.
-	feedRecordName    = "feed"
-	feedRecordVersion = 1
+	feedRecordName = "feed"
+	// A record has the second version only if it has refusals, so that release 0.10.0 can read all others.
+	feedRecordVersion, feedRecordVersionWithRefusals = 1, 2
 	// feedMarksMax limits the marks of a replica to 800 KB of memory. At the limit, the oldest mark is dropped, and the
 	// feed then begins after that entry.
 	feedMarksMax = 100_000
 )
 
 // feedCoverage holds the feed's marks: the indexes of dropped commands, and of rollback steps that replaced the state.
-// The list is complete starting at index first.
+// It also holds the refused commands. Both lists are complete starting at index first.
 type feedCoverage struct {
 	store  raft.StoreID
 	origin raft.Index   // the initial value of first; log compaction does not advance it
 	first  raft.Index   // the index from which marks is complete
 	latest raft.Index   // the highest marked index, even if it has been trimmed from marks
 	marks  []raft.Index // marked indexes, ascending; never modified in place, so readers can share them
+
+	refusals refusalList
 }
 
 // stamp returns a checksum of the store, the origin and the latest mark. A durable machine saves it with each
@@ -53,15 +56,20 @@ func (c *feedCoverage) restart(index raft.Index) {
 
 func (c *feedCoverage) trim(first raft.Index) {
 	c.first = max(c.first, first)
+	c.refusals.trim(c.first)
 	k, _ := slices.BinarySearch(c.marks, c.first)
 	if c.marks = c.marks[k:]; len(c.marks) == 0 {
 		c.marks = nil
 	}
 }
 
-// encode returns the record for the entries up to through: the version, the store, and then varints.
-func (c *feedCoverage) encode(through raft.Index) []byte {
+// encode returns the record for the entries up to through: the version, the store, any refusals, and then varints.
+func (c *feedCoverage) encode(through raft.Index, stored []storedRun) []byte {
 	b := append([]byte{feedRecordVersion}, c.store[:]...)
+	if !c.refusals.isEmpty() {
+		b[0] = feedRecordVersionWithRefusals
+		b = appendRefusals(b, stored, c.refusals.open)
+	}
 	for _, v := range [...]raft.Index{c.origin, c.first, through, c.latest} {
 		b = binary.AppendUvarint(b, uint64(v))
 	}
@@ -72,11 +80,15 @@ func (c *feedCoverage) encode(through raft.Index) []byte {
 	return b
 }
 
-func decodeFeedRecord(b []byte) (c feedCoverage, through raft.Index, err error) {
-	if len(b) < 1+len(c.store) || b[0] != feedRecordVersion {
-		return c, 0, fmt.Errorf("%w: it does not have version %d", wire.ErrMalformed, feedRecordVersion)
+func decodeFeedRecord(b []byte) (c feedCoverage, through raft.Index, stored []storedRun, err error) {
+	if len(b) < 1+len(c.store) || b[0] != feedRecordVersion && b[0] != feedRecordVersionWithRefusals {
+		return c, 0, nil, fmt.Errorf("%w: it has an unknown version", wire.ErrMalformed)
 	}
+	hasRefusals, isComplete := b[0] == feedRecordVersionWithRefusals, true
 	b = b[1+copy(c.store[:], b[1:]):]
+	if hasRefusals {
+		stored, c.refusals.open, b, isComplete = cutRefusals(b)
+	}
 	var values []raft.Index
 	for len(b) > 0 {
 		v, n := binary.Uvarint(b)
@@ -85,8 +97,8 @@ func decodeFeedRecord(b []byte) (c feedCoverage, through raft.Index, err error) 
 		}
 		values, b = append(values, raft.Index(v)), b[n:]
 	}
-	if len(b) > 0 || len(values) < 4 {
-		return c, 0, fmt.Errorf("%w: it is incomplete", wire.ErrMalformed)
+	if !isComplete || len(b) > 0 || len(values) < 4 {
+		return c, 0, nil, fmt.Errorf("%w: it is incomplete", wire.ErrMalformed)
 	}
 	c.origin, c.first, through, c.latest, c.marks = values[0], values[1], values[2], values[3], values[4:]
 	previous := c.first
@@ -94,13 +106,15 @@ func decodeFeedRecord(b []byte) (c feedCoverage, through raft.Index, err error) 
 		c.marks[k] += previous
 		previous = c.marks[k]
 	}
-	return c, through, nil
+	return c, through, stored, nil
 }
 
 // feedState holds the Applier's marks for the feed, and what is needed to store them.
 type feedState struct {
 	records persistentlog.Records // where the marks are stored; nil if the snapshot store has no records
 	saveMu  sync.Mutex            // held while the record is written
+	listed  []storedRun           // the runs of refusals that the stored record lists; guarded by saveMu
+	refuser Refuser               // the machine, if it is one
 
 	// Only the apply queue uses these fields.
 	marking bool   // whether entries are marked; set by Start, and so false in a backup replay
@@ -150,6 +164,7 @@ func (a *Applier) startFeed(index, logFirst raft.Index, stamp uint32) {
 			c.latest = c.marks[k-1]
 		}
 	}
+	c.refusals.truncate(index)
 	c.trim(logFirst)
 	a.feed.change(func(to *feedCoverage) { *to = c })
 }
@@ -165,7 +180,11 @@ func (a *Applier) readFeedRecord() (feedCoverage, raft.Index) {
 	if err == nil {
 		var c feedCoverage
 		var through raft.Index
-		if c, through, err = decodeFeedRecord(value); err == nil && c.store == none.store {
+		var stored []storedRun
+		if c, through, stored, err = decodeFeedRecord(value); err == nil && c.store == none.store {
+			a.feed.saveMu.Lock()
+			defer a.feed.saveMu.Unlock()
+			a.loadRuns(&c, stored)
 			return c, through
 		}
 	}
@@ -210,9 +229,18 @@ func (a *Applier) SaveFeedRecord() {
 	f.mu.Lock()
 	c := f.coverage
 	f.mu.Unlock()
-	if err := f.records.WriteRecord(a.group, feedRecordName, c.encode(max(through, c.latest, c.first-1))); err != nil {
-		f.setProblem(fmt.Errorf("after a restart, this server's feed may begin later than its log; check the disk that holds the snapshots: %w", err))
+	if f.refuser == nil { // Otherwise a command before the latest mark may still be waiting to be refused.
+		through = max(through, c.latest)
 	}
+	stored, err := a.storeRuns(c.refusals.full)
+	if err == nil {
+		err = f.records.WriteRecord(a.group, feedRecordName, c.encode(max(through, c.first-1), stored))
+	}
+	if err != nil {
+		f.setProblem(fmt.Errorf("after a restart, this server's feed may begin later than its log; check the disk that holds the snapshots: %w", err))
+		return
+	}
+	f.listed = stored
 }
 
 // TakeFeedProblem returns and clears the last error from reading or writing the feed's record. It is safe for concurrent use.
@@ -234,6 +262,7 @@ func (a *Applier) TrimFeed(first raft.Index) {
 type FeedView struct {
 	First, Next raft.Index
 	marks       []raft.Index
+	refusals    refusalList
 }
 
 // FeedView returns the view of the executed entries. Call it only after Start. It is safe for concurrent use.
@@ -241,7 +270,8 @@ func (a *Applier) FeedView() FeedView {
 	next := a.Applied() + 1 // Read this before the marks, so that the view has all marks below next.
 	a.feed.mu.Lock()
 	defer a.feed.mu.Unlock()
-	return FeedView{First: a.feed.coverage.first, Next: next, marks: a.feed.coverage.marks}
+	c := &a.feed.coverage
+	return FeedView{First: c.first, Next: next, marks: c.marks, refusals: c.refusals}
 }
 
 // Batch returns the items of consecutive blocks, which must be in the view. It ends after about bytesMax bytes of encoded
@@ -249,7 +279,7 @@ func (a *Applier) FeedView() FeedView {
 func (v FeedView) Batch(blocks []raft.Block, bytesMax int) (batch wire.FeedBatch, err error) {
 	i, chain := blocks[0].First(), blocks[0].Chain()
 	k, _ := slices.BinarySearch(v.marks, i)
-	marks := v.marks[k:]
+	marks, refusals := v.marks[k:], v.refusals.between(i, blocks[len(blocks)-1].Next())
 	for _, b := range blocks {
 		batch.Members = batch.Members || b.Kind() == raft.KindMembership
 		for body := range b.Entries() {
@@ -266,6 +296,9 @@ func (v FeedView) Batch(blocks []raft.Block, bytesMax int) (batch wire.FeedBatch
 					return batch, fmt.Errorf("entry %d: %w", i, err)
 				}
 				item.Kind, item.Command = feed.KindCommand, c.Command
+				if len(refusals) > 0 && refusals[0].index == i {
+					item.Refused, item.Undone, refusals = true, refusals[0].undone, refusals[1:]
+				}
 			case b.Kind() == raft.KindRollback && marked:
 				item.Kind = feed.KindRollback
 			}

@@ -18,15 +18,15 @@ import (
 
 func TestFeedRecordAndStampKeepTheirFormat(t *testing.T) {
 	want := feedCoverage{store: raft.StoreID{0xaa}, origin: 1, first: 5, latest: 300, marks: []raft.Index{5, 7, 300}}
-	encoded := want.encode(400)
+	encoded := want.encode(400, nil)
 	require.Equal(t, "01aa000000000000000000000000000000"+"0105"+"9003"+"ac02"+"0002a502", hex.EncodeToString(encoded))
 	require.Equal(t, uint32(0x809eba2d), want.stamp())
-	got, through, err := decodeFeedRecord(encoded)
+	got, through, _, err := decodeFeedRecord(encoded)
 	require.NoError(t, err)
 	require.Equal(t, want, got)
 	require.EqualValues(t, 400, through)
 	for n := range 23 {
-		_, _, err := decodeFeedRecord(encoded[:n])
+		_, _, _, err := decodeFeedRecord(encoded[:n])
 		require.Error(t, err, "%d bytes", n)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"io"
 	"iter"
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 
@@ -61,6 +62,7 @@ type outcome struct {
 type Reader struct {
 	source    Source
 	snapshots bool
+	undone    bool
 	ctx       context.Context
 	cancel    context.CancelCauseFunc
 	sourceMu  sync.Mutex // held during each use of the source
@@ -80,7 +82,7 @@ var errClosed = fmt.Errorf("%w: the feed was closed", wire.ErrClosed)
 
 // New returns a Reader that also ends when owner is done, with that context's cause.
 func New(owner context.Context, source Source, from uint64, o feed.Options) *Reader {
-	r := &Reader{source: source, snapshots: o.Snapshot, position: position{from: max(from, 1), chain: o.Chain}}
+	r := &Reader{source: source, snapshots: o.Snapshot, undone: o.Undone, position: position{from: max(from, 1), chain: o.Chain}}
 	r.logger = slog.New(cmp.Or(o.Log, slog.DiscardHandler))
 	if from == feed.Now && o.Snapshot {
 		r.position.snapshotMin = feed.Now
@@ -204,6 +206,9 @@ func (r *Reader) fetch(p position) outcome {
 // batchOutcome returns a batch's items and the next position. If the reader delivers snapshots, it cuts the batch off
 // after the first rollback, so that a snapshot comes next.
 func (r *Reader) batchOutcome(batch wire.FeedBatch, err error) outcome {
+	if !r.undone { // Servers send every command, because readers of release 0.10.0 expect that.
+		batch.Items = slices.DeleteFunc(batch.Items, func(item feed.Item) bool { return item.Undone })
+	}
 	for k := 0; r.snapshots && k < len(batch.Items); k++ {
 		if item := &batch.Items[k]; item.Kind == feed.KindRollback {
 			// The position stays before the rollback, so that a feed that resumes there gets the snapshot too.

@@ -13,7 +13,7 @@ type FeedRequest struct {
 }
 
 // FeedBatch is the result of feed_read: [next, chain, members, items]. Each item is
-// [kind, index, term, time, chain, command].
+// [kind, index, term, time, chain, command]. A refused command has a seventh value, which says whether it was undone.
 type FeedBatch struct {
 	Next, Chain uint64 // the values of From and Chain to pass in the next FeedRequest
 	Members     bool   // the membership has changed in the entries that the batch covers
@@ -21,7 +21,7 @@ type FeedBatch struct {
 }
 
 // FeedItemOverhead is the largest size of an encoded item without its command.
-const FeedItemOverhead = 1 + 1 + 4*9 + 5
+const FeedItemOverhead = 1 + 1 + 4*9 + 5 + 1
 
 const (
 	feedBatchValues = 4
@@ -37,10 +37,16 @@ func EncodeFeedBatch(b *FeedBatch) []byte {
 	buf := appendUint(appendUint(appendArray(make([]byte, 0, size), feedBatchValues), b.Next), b.Chain)
 	buf = appendArray(appendBool(buf, b.Members), len(b.Items))
 	for i := range b.Items {
-		item := &b.Items[i]
-		buf = appendUint(appendUint(appendArray(buf, feedItemValues), uint64(item.Kind)), item.Index)
+		item, values := &b.Items[i], feedItemValues
+		if item.Refused {
+			values++
+		}
+		buf = appendUint(appendUint(appendArray(buf, values), uint64(item.Kind)), item.Index)
 		buf = appendUint(appendUint(appendUint(buf, item.Term), uint64(item.Time)), item.Chain)
 		buf = rpcAppendBytes(buf, item.Command)
+		if item.Refused {
+			buf = appendBool(buf, item.Undone)
+		}
 	}
 	return buf
 }
@@ -63,7 +69,14 @@ func DecodeFeedBatch(encoded []byte, from uint64) (b FeedBatch, err error) {
 		if command := c.bytes(); item.Kind == feed.KindCommand {
 			item.Command = command
 		}
-		c.skipRest(n, feedItemValues)
+		known := feedItemValues
+		if n > known {
+			known++
+			if !c.skipNil() { // A later release can add values to a command that was not refused.
+				item.Refused, item.Undone = true, c.bool()
+			}
+		}
+		c.skipRest(n, known)
 		c.failed = c.failed || item.Index < from || kind != uint64(feed.KindCommand) && kind != uint64(feed.KindRollback)
 		b.Items, from = append(b.Items, item), item.Index+1
 	}

@@ -13,6 +13,8 @@ import (
 func sampleFeedBatch() FeedBatch {
 	return FeedBatch{Next: 12, Chain: 1 << 63, Members: true, Items: []feed.Item{
 		{Kind: feed.KindCommand, Chain: 5, Entry: statemachine.Entry{Index: 7, Term: 2, Time: 1 << 40, Command: []byte("a")}},
+		{Kind: feed.KindCommand, Refused: true, Entry: statemachine.Entry{Index: 8, Command: []byte("b")}},
+		{Kind: feed.KindCommand, Refused: true, Undone: true, Entry: statemachine.Entry{Index: 9, Command: []byte("c")}},
 		{Kind: feed.KindRollback, Chain: 6, Entry: statemachine.Entry{Index: 11, Term: 3, Time: 1 << 41}},
 	}}
 }

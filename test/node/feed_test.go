@@ -23,7 +23,7 @@ type sink interface {
 // relay passes each command to the sink, until ctx is done or something fails.
 func relay(ctx context.Context, node *oarlock.Node, to sink) error {
 	next, chain := to.Position() // 0 and 0 at first
-	for item, err := range node.Feed(ctx, next, feed.Options{Chain: chain}) {
+	for item, err := range node.Feed(ctx, next, feed.Options{Chain: chain, Undone: true}) {
 		if err != nil {
 			return err
 		}

@@ -243,7 +243,7 @@ static void bad_arguments_open_no_feed(void) {
     IS(oar_server_feed(server, NULL, NULL), OAR_ERR_ARGUMENT);
     OAR_INIT(&o), o.struct_size = 8;
     IS(oar_server_feed(server, &o, &feed), OAR_ERR_STRUCT_SIZE);
-    OAR_INIT(&o), o.flags = 2;
+    OAR_INIT(&o), o.flags = 4;
     IS(oar_server_feed(server, &o, &feed), OAR_ERR_FLAGS);
     OAR_INIT(&o), o.group = 1;
     IS(oar_client_feed(client, &o, &feed), OAR_ERR_ARGUMENT);

@@ -10,6 +10,10 @@ from typing import Any
 from ._abi_types import HANDLE, HANDLE_OUT, SizedStruct, struct_fields
 
 FEED_WITH_SNAPSHOTS = 1
+FEED_WITH_UNDONE = 2
+
+COMMAND_REFUSED = 1
+COMMAND_UNDONE = 2
 
 ITEM_COMMAND = 1
 ITEM_ROLLBACK = 2
@@ -23,7 +27,7 @@ class FeedOptions(SizedStruct):
 
 
 class ItemStruct(ctypes.Structure):
-    _fields_ = struct_fields("index u64, term u64, time i64, data pointer, data_len size, chain u64, kind u32, reserved u32")
+    _fields_ = struct_fields("index u64, term u64, time i64, data pointer, data_len size, chain u64, kind u32, flags u32")
 
 
 ITEM = struct.Struct("=QQqQQQII")  # ITEM has the layout of ItemStruct.

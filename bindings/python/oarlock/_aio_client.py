@@ -239,9 +239,9 @@ class Client:
             _cache_batch(self._queries, (timeout, consistency), batch)
         return await batch.query(as_bytes(request, "a request"))
 
-    def feed(self, start: int, timeout: Optional[float] = None, *, chain: int = 0, snapshots: bool = False) -> Feed:
+    def feed(self, start: int, timeout: Optional[float] = None, *, chain: int = 0, snapshots: bool = False, undone: bool = False) -> Feed:
         """Returns an iterator over the executed commands, for ``async for``: see ``oarlock.Client``."""
-        return Feed(self._client._feed_reader(start, chain, snapshots), timeout)
+        return Feed(self._client._feed_reader(start, chain, snapshots, undone), timeout)
 
     async def profile(self, server_id: int = 0, timeout: Optional[float] = None) -> Profile:
         """Returns the name and the tags of a member, or of the leader if ``server_id`` is 0."""

@@ -160,7 +160,7 @@ class Client(AdminCaller):
         cases the index of a retried command is not known, and is 0; see docs/build/feed.md."""
         return self._propose_indexed(command, timeout)
 
-    def feed(self, start: int, timeout: Optional[float] = None, *, chain: int = 0, snapshots: bool = False) -> Feed:
+    def feed(self, start: int, timeout: Optional[float] = None, *, chain: int = 0, snapshots: bool = False, undone: bool = False) -> Feed:
         """Returns an iterator over the executed commands from the log index ``start``, or from ``Feed.NOW``. It waits
         for new commands, and moves to another server after a failure, with no gap and no repeat::
 
@@ -172,11 +172,13 @@ class Client(AdminCaller):
 
         Servers do not keep their log for a reader: a reader that is too late gets FeedGone. With ``snapshots``, it gets
         the whole state instead, and also after a rollback and as the first item from ``Feed.NOW``.
-        """
-        return Feed(self._feed_reader(start, chain, snapshots), timeout)
 
-    def _feed_reader(self, start: int, chain: int, snapshots: bool) -> FeedReader:
-        return FeedReader(self, _abi.library().client_feed, start, chain, snapshots)
+        The feed omits the calls that were refused and undone, unless ``undone`` is true.
+        """
+        return Feed(self._feed_reader(start, chain, snapshots, undone), timeout)
+
+    def _feed_reader(self, start: int, chain: int, snapshots: bool, undone: bool) -> FeedReader:
+        return FeedReader(self, _abi.library().client_feed, start, chain, snapshots, undone)
 
     def profile(self, server_id: int = 0, timeout: Optional[float] = None) -> Profile:
         """Returns the name and the tags of a member, or of the leader if ``server_id`` is 0. Raises NoLeader if no

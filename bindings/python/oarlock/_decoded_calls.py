@@ -28,8 +28,8 @@ def decode_call(kind: type, command: bytes) -> Optional[Call]:
             if call is not None and call.method == "add":
                 print(item.index, call.arguments["item"])
 
-    Returns None if the command is not a method call; such a command does not change the object. A feed also contains
-    the calls that raised an exception. Arguments that only a newer program has are omitted. Raises TypeError if the
+    Returns None if the command is not a method call; such a command does not change the object. The item's ``refused``
+    says whether the call raised an exception. Arguments that only a newer program has are omitted. Raises TypeError if the
     class lacks the method, or if an argument does not fit its type.
     """
     model, call = get_model(kind), parse_call(command)

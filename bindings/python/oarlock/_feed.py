@@ -45,6 +45,10 @@ class FeedItem(NamedTuple):
     """A hash of the log up to ``index``. To resume after this item, call ``feed(index + 1, chain=chain)``."""
     state: Optional[BinaryIO] = None
     """For SNAPSHOT: a complete temporary file with the bytes that the state machine's ``restore`` takes."""
+    refused: bool = False
+    """A ``replicated`` class or a Go model has answered the command with an error. It may still have changed the state."""
+    undone: bool = False
+    """The command was refused, and has changed nothing. Such an item arrives only with ``feed(..., undone=True)``."""
 
 
 class _RawStateFile(io.FileIO):
@@ -66,8 +70,8 @@ def _new_state_file() -> _StateFile:
 class FeedReader:
     """Owns a C feed, and the items that the program has not taken yet. Both kinds of iterator use it."""
 
-    def __init__(self, owner: Any, function: Any, start: int, chain: int, snapshots: bool) -> None:
-        flags = _abi_feed.FEED_WITH_SNAPSHOTS if snapshots else 0
+    def __init__(self, owner: Any, function: Any, start: int, chain: int, snapshots: bool, undone: bool) -> None:
+        flags = (_abi_feed.FEED_WITH_SNAPSHOTS if snapshots else 0) | (_abi_feed.FEED_WITH_UNDONE if undone else 0)
         options = _abi_feed.FeedOptions(flags=flags, chain=chain, **{"from": _abi.checked_int(start, "start")})
         self._lib = _abi.library()
         try:
@@ -114,10 +118,11 @@ class FeedReader:
     def _decode_batch(self) -> None:
         batch, snapshot, items = self._batch, self._snapshot, deque[FeedItem]()
         read = io.BytesIO(_abi.string_at(batch.items, batch.bytes) if batch.count else b"").read
-        for index, term, time, _, length, chain, kind, _ in _abi_feed.ITEM.iter_unpack(read(batch.count * _abi_feed.ITEM.size)):
+        for index, term, time, _, length, chain, kind, flags in _abi_feed.ITEM.iter_unpack(read(batch.count * _abi_feed.ITEM.size)):
             data = read(length)
             if kind in (_abi_feed.ITEM_COMMAND, _abi_feed.ITEM_ROLLBACK):
-                items.append(FeedItem(index, term, time, data, _KINDS[kind], chain))
+                refused, undone = flags & _abi_feed.COMMAND_REFUSED != 0, flags & _abi_feed.COMMAND_UNDONE != 0
+                items.append(FeedItem(index, term, time, data, _KINDS[kind], chain, None, refused, undone))
                 snapshot = None  # Drop any unfinished snapshot: its transfer has failed.
                 continue
             if kind == _abi_feed.ITEM_SNAPSHOT_BEGIN or snapshot is None:

@@ -492,9 +492,9 @@ class Server(AdminCaller):
         """Like ``propose``, but returns the result and the command's log index. See ``Client.propose_indexed``."""
         return self._propose_indexed(command, timeout, session=session, sequence=sequence, floor=floor, term=term)
 
-    def feed(self, start: int, timeout: Optional[float] = None, *, chain: int = 0, snapshots: bool = False) -> Feed:
+    def feed(self, start: int, timeout: Optional[float] = None, *, chain: int = 0, snapshots: bool = False, undone: bool = False) -> Feed:
         """Like ``Client.feed``, but prefers this server's log, and ends when this server is closed."""
-        return Feed(FeedReader(self, _abi.library().server_feed, start, chain, snapshots), timeout)
+        return Feed(FeedReader(self, _abi.library().server_feed, start, chain, snapshots, undone), timeout)
 
     def profile(self, server_id: int = 0) -> Profile:
         """Like ``Client.profile``, but answers from this server's memory."""

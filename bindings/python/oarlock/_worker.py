@@ -38,6 +38,7 @@ from ._machine import (
     Versioned,
     announce_schema,
     applies_singly,
+    refusal_flags,
 )
 from ._running import running
 from ._status import Status
@@ -480,7 +481,7 @@ class Worker(threading.Thread):
     def _set_schema(self, work: _abi.Work) -> bytes:
         items = _abi.decode_schema(work.schema, work.schema_count)
         announce_schema(cast(Typed, self._machines[work.group]), items, work.flags)
-        return b""
+        return refusal_flags(self._machines[work.group])
 
     def _change_schema(self, work: _abi.Work) -> bytes:
         cast(Typed, self._machines[work.group]).change_schema(_abi.decode_schema(work.schema, work.schema_count) or [])

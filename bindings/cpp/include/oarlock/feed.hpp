@@ -14,18 +14,27 @@ struct FeedOptions {
     std::uint64_t chain = 0; /* FeedItem::chain of the item before `from`, or 0 */
     bool snapshots = false;  /* see OAR_FEED_WITH_SNAPSHOTS */
     std::uint64_t group = 0; /* must be 0 for a client */
+    bool undone = false;     /* see OAR_FEED_WITH_UNDONE */
 };
+
+namespace detail {
+inline std::uint32_t flags_of(const FeedOptions &o) noexcept {
+    return (o.snapshots ? OAR_FEED_WITH_SNAPSHOTS : 0u) | (o.undone ? OAR_FEED_WITH_UNDONE : 0u);
+}
+} // namespace detail
 
 /* One item of a feed. It is valid until the feed moves to the next item. */
 struct FeedItem {
     explicit FeedItem(const oar_feed_item &i) noexcept
-        : kind(i.kind), index(i.index), term(i.term), time(i.time), data(i.data, i.data_len), chain(i.chain) {}
+        : kind(i.kind), index(i.index), term(i.term), time(i.time), data(i.data, i.data_len), chain(i.chain),
+          refused((i.flags & OAR_COMMAND_REFUSED) != 0), undone((i.flags & OAR_COMMAND_UNDONE) != 0) {}
 
     std::uint32_t kind; /* an OAR_ITEM_ value */
     std::uint64_t index, term;
     std::chrono::nanoseconds time;
     Bytes data; /* the command, or a piece of a snapshot */
     std::uint64_t chain;
+    bool refused, undone; /* see OAR_COMMAND_REFUSED and OAR_COMMAND_UNDONE */
 };
 
 /* The Error with the status OAR_ERR_FEED_GONE: the log no longer reaches back to the feed's position. */
