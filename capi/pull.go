@@ -43,6 +43,7 @@ func newPullHost(q *C.struct_oar_work_queue, group C.uint64_t, entries *entryBuf
 		concurrent: flags&C.OAR_PULL_CONCURRENT_QUERIES != 0, durable: flags&C.OAR_PULL_DURABLE != 0,
 		resultsRepeat: flags&C.OAR_PULL_RESULTS_REPEAT != 0, admits: flags&C.OAR_PULL_ADMIT != 0, syncs: flags&C.OAR_PULL_SYNC != 0,
 		partial: flags&C.OAR_PULL_PARTIAL != 0, inspects: flags&C.OAR_PULL_INSPECT != 0, pulled: true,
+		emptySnapshots: flags&C.OAR_PULL_EMPTY_SNAPSHOTS != 0,
 	}
 	p := &pullHost{queue: q, group: group, entries: entries, noSnapshots: !features.snapshots}
 	features.refusals = &p.refusals

@@ -29,6 +29,7 @@ func newPushHost(m *C.struct_oar_machine, entries *entryBuffer) (host, machineFe
 		snapshots: v.snapshot_write != nil, scheduled: v.next_due != nil, hashed: v.state_hash != nil, durable: v.load != nil,
 		concurrent: v.flags&C.OAR_MACHINE_CONCURRENT_QUERIES != 0, resultsRepeat: v.flags&C.OAR_MACHINE_RESULTS_VARY == 0,
 		admits: v.admit != nil, syncs: v.sync != nil, inspects: v.inspect != nil,
+		emptySnapshots: v.flags&(C.OAR_MACHINE_EMPTY_SNAPSHOTS|C.OAR_MACHINE_KV) != 0,
 	}
 }
 

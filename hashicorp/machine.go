@@ -260,6 +260,12 @@ func (a adapter) Snapshot() (oarlock.Snapshot, error) {
 	return snapshot{captured}, nil
 }
 
+// AllowsEmptySnapshots implements statemachine.EmptySnapshots, for an FSM that has this method.
+func (a adapter) AllowsEmptySnapshots() bool {
+	declared, ok := a.m.fsm.(statemachine.EmptySnapshots)
+	return ok && declared.AllowsEmptySnapshots()
+}
+
 // Restore implements statemachine.StateMachine.
 func (a adapter) Restore(from io.Reader) error { return a.m.fsm.Restore(io.NopCloser(from)) }
 

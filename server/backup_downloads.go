@@ -167,6 +167,14 @@ func (s *Server) beginBackup(group raft.GroupID, history, paced bool, watch *bac
 	}
 	watch.enter(stageSnapshot)
 	if err := g.takeBackupSnapshot(paced); err != nil {
+		if errors.Is(err, apply.ErrHollow) && !history { // Only the log is known to have the data.
+			watch.enter(stageDisk)
+			b, historyErr := s.beginHistoryBackup(g, last, began)
+			if historyErr == nil {
+				return b, nil
+			}
+			err = errors.Join(err, historyErr)
+		}
 		isDiskFull := errors.Is(err, persistentlog.ErrNoSpace) || errno.Is(err, syscall.ENOSPC)
 		if isDiskFull && !history {
 			err = fmt.Errorf("%w; a backup with history (`oarlock backup --history`) needs no new snapshot", err)

@@ -279,31 +279,6 @@ func TestRollbackGetsANoteIfRestoreKeepsASmallState(t *testing.T) {
 	}
 }
 
-// hollowLedger writes no snapshot until it has two commands.
-type hollowLedger struct{ ledger }
-
-func (l *hollowLedger) Snapshot() (statemachine.Snapshot, error) {
-	if len(l.commands()) < 2 {
-		return ledgerImage{}, nil
-	}
-	return l.ledger.Snapshot()
-}
-
-func TestSnapshotWithoutBytesAfterCommandsGetsANote(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := newCluster(t, 1, func(c *cluster) {
-			c.machine = func(*member) statemachine.StateMachine { return new(hollowLedger) }
-		}).start()
-		m := c.leader()
-		for commands := range 3 {
-			require.NoError(t, m.server.TakeSnapshot(t.Context(), group))
-			require.Equal(t, commands == 1, strings.Contains(m.noteText(), "its snapshot has no bytes"))
-			require.Empty(t, m.problems())
-			c.propose("one")
-		}
-	})
-}
-
 // lockedStock stores each name once, and uses its total as a lock.
 type lockedStock struct{ hashedStock }
 

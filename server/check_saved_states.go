@@ -37,7 +37,8 @@ func (s *snapshotter) saveState(under raft.GroupID, stateCopy io.Writer, finish 
 		finish(now, write.meta.Index, j.failure)
 	}}
 	replacesOlder, capture := under != keptGroup(r.group.ID), applier.Capture
-	if under == apply.RecoveryGroup(r.group.ID) {
+	isForRecovery := under == apply.RecoveryGroup(r.group.ID)
+	if isForRecovery {
 		capture = applier.CaptureWithoutUpload
 	}
 	writing.run = func() error {
@@ -53,6 +54,9 @@ func (s *snapshotter) saveState(under raft.GroupID, stateCopy io.Writer, finish 
 			return err
 		}
 		write.image.Meta.Group, write.image.StateCopy = under, stateCopy
+		if !isForRecovery && stateCopy == nil { // Equal hollow snapshots would not show that the states agree.
+			write.image.AllowHollow()
+		}
 		write.Step()
 		return errors.Join(write.err, write.retryableErr)
 	}

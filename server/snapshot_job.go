@@ -158,23 +158,21 @@ func (s *snapshotter) finishWrite(j *writeJob) {
 	case j.retryableErr != nil && isOvertaken: // The failure leaves no call without a snapshot, and the log can be compacted.
 		s.running, s.paced, s.routine = false, false, false
 		s.r.emitEvent(Event{Kind: EventProblem, Err: j.retryableErr})
+	case errors.Is(j.retryableErr, apply.ErrHollow) && (len(s.currentCalls) > 0 || j.origin.optional):
+		s.refuseHollow(j)
 	case j.retryableErr != nil:
 		s.fail(j.retryableErr)
 	default:
-		s.noteStateBytes(j.image.StateBytes)
 		// Inspect again, because a layer may find a problem only while it writes.
 		s.r.inspection.refresh(func() { s.useWritten(j.meta, j.origin) })
 	}
 }
 
-// noteStateBytes warns of a state machine that has executed commands, but writes nothing to its snapshot.
-func (s *snapshotter) noteStateBytes(bytes int64) {
-	note := ""
-	if bytes == 0 && s.r.applier.Commands() > 0 {
-		note = "the state machine has executed commands, but its snapshot has no bytes; unless its state is empty, restarts, " +
-			"new members and backups lose that state: make the snapshot contain all of it"
-	}
-	s.r.checks.reportNote("empty snapshot", note)
+// refuseHollow ends a hollow snapshot that the log's growth has not caused. That is no problem of the replica yet.
+func (s *snapshotter) refuseHollow(j *writeJob) {
+	s.running, s.paced, s.routine = false, false, false
+	s.logBytes += j.origin.logBytes
+	s.answerCalls(j.retryableErr)
 }
 
 // useWritten lets the log point to a written snapshot, or detaches the snapshot if a restart from it could lose data.

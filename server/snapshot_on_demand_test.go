@@ -40,6 +40,9 @@ func (v *syncingLedger) SyncDurable(uint64) error {
 	return nil
 }
 
+// AllowsEmptySnapshots keeps trials out of the snapshots that the tests count.
+func (*syncingLedger) AllowsEmptySnapshots() bool { return true }
+
 func (v *syncingLedger) Snapshot() (statemachine.Snapshot, error) {
 	if v.dump() != "" {
 		v.captures.Add(1)

@@ -46,6 +46,9 @@ func (p *timedLedger) Apply(e statemachine.Entry) []byte {
 	return p.ledger.Apply(e)
 }
 
+// AllowsEmptySnapshots keeps trials out of the snapshots that the tests count.
+func (*timedLedger) AllowsEmptySnapshots() bool { return true }
+
 func (p *timedLedger) Snapshot() (statemachine.Snapshot, error) {
 	p.taken.add()
 	image, err := p.ledger.Snapshot()

@@ -16,3 +16,13 @@ type VaryingResults interface {
 	// ResultsVary returns true to exclude command results from the state checks. The server calls it once.
 	ResultsVary() bool
 }
+
+// EmptySnapshots is an optional interface for a state machine without state, or whose state stays empty.
+//
+// A server suspects a Snapshot that has only ever returned the bytes of the empty state, although commands were executed.
+// It refuses such a snapshot and keeps its whole log, because a restore might lose all data. Any state machine whose state
+// changes ends that suspicion by itself, and does not need this interface.
+type EmptySnapshots interface {
+	// AllowsEmptySnapshots returns true to have every snapshot trusted. The result must be constant.
+	AllowsEmptySnapshots() bool
+}

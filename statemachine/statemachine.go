@@ -41,7 +41,8 @@ type StateMachine interface {
 	// copy-on-write, a persistent data structure, a database snapshot or, if the state is small, a full copy. If Snapshot
 	// returns an error, the server retries later. At the first start of a store, the server also takes a snapshot of the
 	// empty state. It needs that snapshot to roll back to a backup that contains the whole log. If this first call fails or
-	// panics, the server logs that and continues, so release locks with defer.
+	// panics, the server logs that and continues, so release locks with defer. It also tries a snapshot after the first commands,
+	// until one differs from that of the empty state; see EmptySnapshots.
 	Snapshot() (Snapshot, error)
 
 	// Restore replaces the state with the contents of a snapshot. It may be the first call on a new state machine. The

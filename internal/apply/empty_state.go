@@ -90,8 +90,9 @@ func (a *Applier) readEmptyState() ([]byte, error) {
 // A failure to save the empty state does not stop the replica, because few servers ever need it. The server logs the
 // failure, and a rollback that needs the empty state reports it.
 type EmptyState struct {
-	a     *Applier
-	state statemachine.Snapshot
+	a       *Applier
+	state   statemachine.Snapshot
+	release func() // nil unless the hollowGuard is waiting for this state
 }
 
 // captureEmptyState takes a snapshot of the machine, which must be empty. It returns nil if that is impossible, or if
@@ -137,9 +138,15 @@ func (e *EmptyState) Store() {
 		value.bytes = append(key, 0) //nolint:gocritic // The key has no spare capacity.
 		return nil
 	})
+	if e.release != nil && written && !value.exceeded {
+		e.a.hollow.setEmpty(value.bytes[len(key)+1:])
+	}
 	e.Close()
 	if records, ok := e.a.snapshots.(persistentlog.Records); ok && written {
 		_ = e.run(func() error { return records.WriteRecord(e.a.group, emptyStateRecord, value.bytes) }) // run keeps the error
+	}
+	if e.a.durable != nil && written { // Its next start does not begin at the empty state.
+		_ = e.run(func() error { return e.a.hollow.keepWatching(markedUnused) })
 	}
 }
 
@@ -148,6 +155,9 @@ func (e *EmptyState) Close() {
 	if e != nil && e.state != nil {
 		e.runMachine(e.state.Close)
 		e.state = nil
+		if e.release != nil {
+			e.release()
+		}
 	}
 }
 

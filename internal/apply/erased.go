@@ -16,5 +16,5 @@ func FileGroups(group raft.GroupID) []raft.GroupID {
 
 // StateRecords returns the names of an Applier's records that describe the state.
 func StateRecords() []string {
-	return []string{emptyStateRecord, emptyStatePanicRecord, feedRecordName}
+	return []string{emptyStateRecord, emptyStatePanicRecord, feedRecordName, unprovenRecord}
 }

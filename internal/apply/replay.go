@@ -35,6 +35,9 @@ func Replay(from io.ReaderAt, until raft.Index, machine statemachine.StateMachin
 	if err := a.requireEmpty(); err != nil {
 		return info, err
 	}
+	if info.Snapshot.Index == 0 {
+		a.guardReplay()
+	}
 	if err := a.executeBackupUntil(r, until); err != nil {
 		return info, err
 	}
@@ -145,6 +148,7 @@ func (a *Applier) writeState(to io.Writer) (err error) {
 		return fmt.Errorf("snapshot after entry %d: %w", a.index, err)
 	}
 	image := &Image{applied: a.snapshotRecord(), state: state}
+	a.guardImage(image)
 	defer func() { err = errors.Join(err, image.Close()) }()
 	return image.Write(a.ctx, to)
 }

@@ -261,6 +261,9 @@ func (a *Applier) executeBackup(file io.ReaderAt, emptied *emptying) (*Applier, 
 		if err := emptied.run(replayer); err != nil {
 			return nil, err
 		}
+		if a.hollow.watching.Load() {
+			replayer.guardReplay()
+		}
 	}
 	return replayer, replayer.executeBackupUntil(r, r.Info().Last)
 }

@@ -47,6 +47,7 @@ func (a *Applier) Start(stored Stored) (Recovery, error) {
 		if err := s.recoverState(); err != nil {
 			return err
 		}
+		s.startHollowGuard()
 		return s.settleInstall()
 	})
 	if !a.feed.marking {
@@ -59,6 +60,7 @@ func (a *Applier) Start(stored Stored) (Recovery, error) {
 // ErrSnapshotUnusable, the state is unchanged. After any other error the replica must stop.
 // If meta is a sync point, RestoreStream has already replaced the state, and only its record is left to delete.
 func (a *Applier) Restore(meta raft.SnapshotMeta) (err error) {
+	a.hollow.trust()
 	if meta.IsSyncPoint() {
 		return a.deleteInstallRecord()
 	}

@@ -121,6 +121,7 @@ func (a *Applier) decodeAndFinishUpload(b raft.Block, i raft.Index, body []byte)
 		if err := a.restoreMachine(state, from, i, records); err != nil {
 			return err
 		}
+		a.hollow.trust()
 		a.forgetEarlyWrites()
 		a.noteDroppedByRollback()
 		a.recordChanges.records = nil // Drop the pending changes: the restore has replaced their records.

@@ -16,14 +16,16 @@ import (
 // Image is a captured state that has not been written yet. Its methods may run while the Applier executes commands.
 type Image struct {
 	Meta raft.SnapshotMeta // the snapshot's metadata, still without Size and Checksum
-	// StateBytes is the number of bytes that the state machine has written. Write sets it.
-	StateBytes int64
-	// StateCopy also receives those bytes, unless it is nil.
+	// StateCopy receives the bytes that the state machine writes, unless it is nil.
 	StateCopy io.Writer
 
 	applied  wire.Applied
 	sessions []SessionImage
 	state    statemachine.Snapshot
+
+	// These are nil unless the snapshot may be hollow. See guardImage.
+	judge   func(state checksumWriter) error
+	release func()
 }
 
 // ErrNothingApplied means that there is no state to capture yet.
@@ -50,6 +52,7 @@ func (a *Applier) Capture() (*Image, error) {
 	}
 	image := &Image{applied: a.snapshotRecord(), sessions: a.sessions.capture(), state: state}
 	image.Meta = a.position()
+	a.guardImage(image)
 	a.Inspect()
 	return image, nil
 }
@@ -70,31 +73,32 @@ func (a *Applier) snapshotRecord() wire.Applied {
 }
 
 // Write writes the snapshot stream: the header, and then the state machine's bytes. Call it at most once. After
-// ctx is cancelled, the state machine gets an error from its writer within BufferBytes.
+// ctx is cancelled, the state machine gets an error from its writer within BufferBytes. After any error, including ErrHollow,
+// discard the stream.
 func (m *Image) Write(ctx context.Context, to io.Writer) error {
-	var flushed byteCounter
-	buffered := bufio.NewWriterSize(cancellableWriter{ctx, io.MultiWriter(to, &flushed)}, BufferBytes)
+	buffered := bufio.NewWriterSize(cancellableWriter{ctx, to}, BufferBytes)
 	if err := WriteHeader(buffered, m.applied, m.sessions); err != nil {
 		return err
 	}
-	headerBytes := int64(flushed) + int64(buffered.Buffered())
-	var stateTo io.Writer = buffered
-	if m.StateCopy != nil {
-		stateTo = io.MultiWriter(buffered, m.StateCopy)
-	}
-	if _, err := m.state.WriteTo(stateTo); err != nil {
+	if err := m.writeState(buffered); err != nil {
 		return err
 	}
-	m.StateBytes = int64(flushed) + int64(buffered.Buffered()) - headerBytes
 	return buffered.Flush()
 }
 
-type byteCounter int64
-
-// Write implements io.Writer.
-func (c *byteCounter) Write(p []byte) (int, error) {
-	*c += byteCounter(len(p))
-	return len(p), nil
+func (m *Image) writeState(to io.Writer) error {
+	if m.StateCopy != nil {
+		to = io.MultiWriter(to, m.StateCopy)
+	}
+	if m.judge == nil {
+		_, err := m.state.WriteTo(to)
+		return err
+	}
+	var sum checksumWriter
+	if _, err := m.state.WriteTo(io.MultiWriter(to, &sum)); err != nil {
+		return err
+	}
+	return m.judge(sum)
 }
 
 // Close releases the state machine's snapshot. Further calls, and calls on a nil Image, do nothing.
@@ -104,6 +108,9 @@ func (m *Image) Close() error {
 	}
 	state := m.state
 	m.state = nil
+	if m.release != nil {
+		defer m.release()
+	}
 	return state.Close()
 }
 

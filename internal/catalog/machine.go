@@ -133,3 +133,6 @@ func decode(b []byte, into any, strict bool) error {
 	}
 	return nil
 }
+
+// AllowsEmptySnapshots implements statemachine.EmptySnapshots. A snapshot always has the whole catalog.
+func (*Machine) AllowsEmptySnapshots() bool { return true }

@@ -57,3 +57,6 @@ func (m *Machine) Restore(stream io.Reader) error {
 	m.state = next
 	return nil
 }
+
+// AllowsEmptySnapshots implements statemachine.EmptySnapshots. A snapshot always has every key.
+func (*Machine) AllowsEmptySnapshots() bool { return true }

@@ -173,3 +173,6 @@ func (m *Machine) dropUnfinishedRestore() error {
 	m.tx.check(deleteGeneration(batch, next))
 	return m.db.write(batch)
 }
+
+// AllowsEmptySnapshots implements statemachine.EmptySnapshots. A snapshot always has every key.
+func (*Machine) AllowsEmptySnapshots() bool { return true }

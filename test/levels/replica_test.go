@@ -73,7 +73,9 @@ func (r *replica) save() saved {
 	require.NoError(r.t, err)
 	var stream bytes.Buffer
 	require.NoError(r.t, errors.Join(image.Write(r.t.Context(), &stream), image.Close()))
-	return saved{stream.Bytes()[int64(stream.Len())-image.StateBytes:], r.applier.Rules(), r.last}
+	_, _, err = apply.ReadHeader(&stream)
+	require.NoError(r.t, err)
+	return saved{stream.Bytes(), r.applier.Rules(), r.last}
 }
 
 func (r *replica) restore(s saved) {

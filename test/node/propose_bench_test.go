@@ -52,3 +52,5 @@ func BenchmarkPropose(b *testing.B) {
 		})
 	}
 }
+
+func (echoMachine) AllowsEmptySnapshots() bool { return true }

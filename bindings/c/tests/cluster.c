@@ -331,7 +331,7 @@ static void invalid_options_are_rejected(void) {
     WRONG(o.pull_flags = OAR_PULL_STATE_HASH, OAR_ERR_FLAGS, "OAR_CLUSTER_PULL");
     WRONG(o.flags = OAR_CLUSTER_PULL, OAR_ERR_ARGUMENT, "must be NULL with");
     WRONG((o.flags = OAR_CLUSTER_PULL, o.machine = NULL), OAR_ERR_ARGUMENT, "must be NULL with");
-    WRONG((o.flags = OAR_CLUSTER_PULL, o.machine = NULL, o.machine_new = NULL, o.pull_flags = 2048), OAR_ERR_FLAGS, "pull_flags");
+    WRONG((o.flags = OAR_CLUSTER_PULL, o.machine = NULL, o.machine_new = NULL, o.pull_flags = 1u << 30), OAR_ERR_FLAGS, "pull_flags");
     WRONG(o.machine = NULL, OAR_ERR_ARGUMENT, ".machine is");
     WRONG(o.machine_new = NULL, OAR_ERR_ARGUMENT, "machine_new");
     WRONG(o.config = BOGUS(oar_config, 16), OAR_ERR_HANDLE, "oar_config");

@@ -316,6 +316,7 @@ static void machine_that_syncs_is_not_copied_and_never_starts_empty(void) {
     oar_state_machine v = ledger_callbacks(true);
     oar_config *config = config_with_short_log();
     v.sync = ledger_sync;
+    v.flags |= OAR_MACHINE_EMPTY_SNAPSHOTS; /* otherwise a trial would count */
     oar_server *server = start_with_new_ledger(config, &v);
     check_log_is_cut_without_snapshot(server);
     long sum = propose_for_sum(server, NULL, "x");
@@ -343,7 +344,7 @@ static void machine_syncs_in_pull_mode(void) {
     FAILS_WITH(oar_server_open(config, 1, &o, &server), OAR_ERR_ARGUMENT, "sync requires");
     o.machine = NULL, o.flags = OAR_SERVER_PULL, o.pull_flags = OAR_PULL_SYNC;
     FAILS_WITH(oar_server_open(config, 1, &o, &server), OAR_ERR_FLAGS, "OAR_PULL_DURABLE");
-    o.pull_flags |= OAR_PULL_DURABLE, ledger.path = "ledger";
+    o.pull_flags |= OAR_PULL_DURABLE | OAR_PULL_EMPTY_SNAPSHOTS, ledger.path = "ledger";
     OK(oar_server_open(config, 1, &o, &server));
     pthread_t worker = spawn(ledger_worker, server);
     OK(oar_server_start(server));

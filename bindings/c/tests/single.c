@@ -171,7 +171,9 @@ static void status_reflects_the_server(void) {
 static void restart_restores_the_snapshot(void) {
     machine_init(&machine);
     oar_config *config = cluster_config(1, false);
-    oar_server *server = start_server(config, 1, &machine_full, &machine);
+    oar_state_machine v = machine_full;
+    v.flags |= OAR_MACHINE_EMPTY_SNAPSHOTS; /* otherwise a trial would count */
+    oar_server *server = start_server(config, 1, &v, &machine);
     OK(oar_server_wait_ready(server, WAIT_MAX));
     for (long i = 1; i <= 10; i++) add(server, 1, i);
     OK(oar_server_snapshot(server, 0, OAR_FOREVER));

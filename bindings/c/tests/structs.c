@@ -290,7 +290,7 @@ static void check_server_option_fields(void) {
     IS(take_server(&o), OAR_ERR_FLAGS);
     o.reserved = 0, o.pull_flags = OAR_PULL_STATE_HASH; /* without OAR_SERVER_PULL */
     IS(take_server(&o), OAR_ERR_FLAGS);
-    o.flags = OAR_SERVER_PULL, o.pull_flags = 2048, o.machine = NULL;
+    o.flags = OAR_SERVER_PULL, o.pull_flags = 1u << 30, o.machine = NULL;
     IS(take_server(&o), OAR_ERR_FLAGS);
     o.pull_flags = OAR_PULL_QUERY_BATCH | OAR_PULL_CONCURRENT_QUERIES;
     IS(take_server(&o), OAR_ERR_FLAGS);
@@ -298,7 +298,7 @@ static void check_server_option_fields(void) {
     FAILS_WITH(take_server(&o), OAR_ERR_ARGUMENT, "must be NULL with");
     o.flags = 0, o.machine = NULL;
     FAILS_WITH(take_server(&o), OAR_ERR_ARGUMENT, "machine");
-    m.flags = 16;
+    m.flags = 1u << 30;
     IS(take_machine(&m), OAR_ERR_FLAGS);
     m.flags = OAR_MACHINE_CONCURRENT_QUERIES;
     OK(take_machine(&m));

@@ -72,6 +72,7 @@ class SyncedLedger(Ledger, oarlock.DurableSyncer):
     """A Ledger that keeps a copy of what it has synced, and counts its snapshots."""
 
     snapshots = 0
+    allows_empty_snapshots = True  # Otherwise a trial would count.
 
     def sync(self, index):
         text = self.path.read_text()

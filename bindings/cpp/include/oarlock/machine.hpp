@@ -185,6 +185,9 @@ struct ConcurrentQueries {};
 /* Allows a command to return a different result when the same program version replays it after a restart. */
 struct ResultsVary {};
 
+/* Declares a state machine without state. See OAR_MACHINE_EMPTY_SNAPSHOTS. */
+struct EmptySnapshots {};
+
 /* A key-value pair that the library asks a Durable state machine or a Database to store. */
 struct Record {
     explicit Record(const oar_record &r) noexcept : key(r.key, r.key_len) {
@@ -245,7 +248,7 @@ class Machine {
   public:
     template <class M> Machine(std::shared_ptr<M> machine) : pointer(std::move(machine)) {
         static_assert(found<Timers, M> && found<Hashed, M> && found<Durable, M> && found<ConcurrentQueries, M> && found<ResultsVary, M> &&
-                          found<Versioned, M> && found<Typed, M> && found<Admitter, M>,
+                          found<Versioned, M> && found<Typed, M> && found<Admitter, M> && found<EmptySnapshots, M>,
                       "derive publicly from each state machine base class: class Mine : public StateMachine, public Durable");
         if (pointer == nullptr) throw std::invalid_argument("oarlock: the state machine is null");
     }
@@ -274,6 +277,7 @@ class Host {
         Defaults<oar_state_machine> m;
         if (dynamic_cast<ConcurrentQueries *>(machine_.get()) != nullptr) m.flags |= OAR_MACHINE_CONCURRENT_QUERIES;
         if (dynamic_cast<ResultsVary *>(machine_.get()) != nullptr) m.flags |= OAR_MACHINE_RESULTS_VARY;
+        if (dynamic_cast<EmptySnapshots *>(machine_.get()) != nullptr) m.flags |= OAR_MACHINE_EMPTY_SNAPSHOTS;
         m.apply = apply, m.query = query;
         if (dynamic_cast<detail::StoredByLibrary *>(machine_.get()) != nullptr) {
             m.flags |= OAR_MACHINE_KV;
