@@ -27,7 +27,7 @@ func Example() {
 		}
 		counts[word]++
 		return counts[word], nil
-	}).Named("words").Strict()
+	}).Named("words")
 	node, err := oarlock.Create(oarlock.Options{
 		Cluster: "words of the example", ID: 1, Dir: dir, Address: "127.0.0.1:17411", Machine: counts.New(),
 		Logger: slog.New(slog.DiscardHandler),
@@ -65,7 +65,7 @@ func ExampleOpen() {
 	total := oarlock.NewModel(&struct{ Sum int }{}, func(t *struct{ Sum int }, _ oarlock.Entry, n int) (int, error) {
 		t.Sum += n
 		return t.Sum, nil
-	}).Named("total").Strict()
+	}).Named("total")
 	node, err := oarlock.Open(file, 1, total.New())
 	if err != nil {
 		log.Fatal(err)

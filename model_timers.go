@@ -27,6 +27,8 @@ func (t *Timers) Due(key string) (nanos int64, ok bool) { return (*typed.Timers)
 // OnTimer sets the function to call when a timer in the named field of the state expires. It must be as deterministic as
 // apply. Its entry has only an Index and a Time. OnTimer returns m. Call it before New, once for each such field.
 //
+// In an atomic model, a function that hits a runtime error is undone, and its timer fires again a minute later.
+//
 // Timers fire in the order of their times, and before any command of the same or a later time. So apply never sees
 // a lease that has run out. A query may see one until the leader has appended the next entry.
 func (m *Model[S, C, R]) OnTimer(field string, fire func(state S, entry Entry, key string)) *Model[S, C, R] {
@@ -62,6 +64,6 @@ func (m timedMachine[S, C, R]) Expire(index uint64, nanos int64) {
 
 func (m timedMachine[S, C, R]) expire(index uint64, nanos int64) {
 	m.ready().Expire(nanos, func(field int, key string) {
-		m.state.Fire(field, key, func() { m.model.onTimer[field](m.state.Modify().(S), Entry{Index: index, Time: nanos}, key) })
+		m.state.Fire(field, key, nanos, func() { m.model.onTimer[field](m.state.Modify().(S), Entry{Index: index, Time: nanos}, key) })
 	})
 }

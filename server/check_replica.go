@@ -366,6 +366,7 @@ func (c *stateChecks) conclude(check *wire.CheckRequest) {
 		c.r.inspection.compareAttributes(report, check.Reports)
 	}
 	c.r.replay.rows.conclude(check, report)
+	c.r.replay.panics.conclude(check.Index)
 	c.r.replay.peers.conclude(check, report, own.membership.Voters)
 	c.r.quarantine.applyVerdict(compare.VerdictFor(report, check.Reports, own.membership), check.Index)
 }

@@ -156,7 +156,7 @@ func (p *inspection) sendsSnapshotFirst() bool {
 	if rules.Initial != wire.InitialLogged {
 		return rules.Finalized()
 	}
-	p.hasFirstSchema = p.hasFirstSchema || slices.Equal(rules.Schema, r.applier.Program().Schema)
+	p.hasFirstSchema = p.hasFirstSchema || slices.Equal(rules.Schema, r.applier.Program().SchemaUnder(rules))
 	return !p.hasFirstSchema
 }
 

@@ -127,7 +127,7 @@ func hasCallerLeft(done Completion) bool {
 
 // hasOwnItems reports whether a sorted schema has every item that this server has reported.
 func (u *upgrades) hasOwnItems(schema []string) bool {
-	return !slices.ContainsFunc(u.own.Schema, func(item string) bool { return !hasItem(schema, item) })
+	return !slices.ContainsFunc(u.own.under(u.newestRules()).Schema, func(item string) bool { return !hasItem(schema, item) })
 }
 
 // nearActivation reports whether the leader expects to activate its program's schema without an operator or a restart. If so,

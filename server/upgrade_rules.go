@@ -100,7 +100,7 @@ func waitingChanges(active wire.Rules, programs []memberProgram) []UpgradeChange
 	note := func(item string, removes bool) {
 		change := UpgradeChange{Item: item, Removes: removes}
 		switch path, _, _ := strings.Cut(item, " "); {
-		case slices.Contains(wire.AtomicItems, item):
+		case wire.IsAtomicItem(item):
 			atomic = append(atomic, change)
 		case strings.Contains(path, ".#"): // as in "command:login.#6 Agent"
 			positions = append(positions, change)
@@ -132,7 +132,7 @@ func atomicity(active wire.Rules) string {
 	switch {
 	case len(active.Schema) == 0:
 		return ""
-	case slices.ContainsFunc(wire.AtomicItems, func(item string) bool { return hasItem(active.Schema, item) }):
+	case active.IsAtomic():
 		return wire.AtomicOn
 	}
 	return wire.AtomicOff

@@ -58,7 +58,10 @@ func start(ctx context.Context, id oarlock.ServerID, list string) (*oarlock.Node
 }
 
 func awaitLock(ctx context.Context, node *oarlock.Node, l lease) (lock, error) {
-	free := func(s *state) bool { return s.Locks[l.Name] == lock{} }
+	free := func(s *state) bool {
+		_, held := s.Locks.Get(l.Name)
+		return !held
+	}
 	for {
 		if held, err := acquire.Propose(ctx, node, l); !errors.Is(err, errHeld) {
 			return held, err
@@ -74,10 +77,10 @@ func awaitLock(ctx context.Context, node *oarlock.Node, l lease) (lock, error) {
 func deliver(ctx context.Context, node *oarlock.Node, url string) error {
 	var next change
 	if err := service.Wait(ctx, node, func(s *state) bool {
-		if len(s.Outbox) > 0 {
-			next = s.Outbox[0]
+		for _, next = range s.Outbox.All() {
+			return true
 		}
-		return next.Number != 0
+		return false
 	}, "outbox"); err != nil {
 		return err
 	}

@@ -40,14 +40,14 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-func TestServiceHasUnder220Lines(t *testing.T) {
+func TestServiceHasUnder230Lines(t *testing.T) {
 	lines := 0
 	for _, name := range []string{"main.go", "service.go"} {
 		code, err := os.ReadFile(name)
 		require.NoError(t, err)
 		lines += bytes.Count(code, []byte("\n"))
 	}
-	require.Less(t, lines, 220, "the README says so")
+	require.Less(t, lines, 230, "the README says so")
 }
 
 func TestFolderWithAClusterFileNeedsNoList(t *testing.T) {

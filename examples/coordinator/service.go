@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"errors"
-	"slices"
 	"time"
 
 	"github.com/oarlock/oarlock"
@@ -12,10 +11,10 @@ import (
 type (
 	state struct {
 		oarlock.Topics
-		Locks   map[string]lock
-		Leases  oarlock.Timers    // the expiry timer of each lock, by lock name
-		Values  map[string]change // the latest change of each key
-		Outbox  []change          // the changes that the leader has yet to deliver
+		Locks   oarlock.Table[string, lock]
+		Leases  oarlock.Timers                // the expiry timer of each lock, by lock name
+		Values  oarlock.Table[string, change] // the latest change of each key
+		Outbox  oarlock.Table[uint64, change] // the changes that the leader has yet to deliver, by number
 		Changes uint64
 	}
 	lock struct {
@@ -41,8 +40,7 @@ var (
 	errHeld = errors.New("the lock has another owner")
 	errLost = errors.New("the lock is no longer held")
 
-	service = oarlock.ModelOf(&state{Locks: map[string]lock{}, Values: map[string]change{}}).
-		Named("coordinator").Strict().Errors(errHeld, errLost).OnTimer("Leases", (*state).unlock)
+	service   = oarlock.ModelOf(&state{}).Named("coordinator").Errors(errHeld, errLost).OnTimer("Leases", (*state).unlock)
 	acquire   = oarlock.NewCommand(service, "acquire", (*state).acquire)
 	release   = oarlock.NewCommand(service, "release", (*state).release)
 	put       = oarlock.NewCommand(service, "put", (*state).put)
@@ -52,17 +50,19 @@ var (
 
 // acquire takes a lock, or renews its owner's lease.
 func (s *state) acquire(e oarlock.Entry, l lease) (lock, error) {
-	if current, held := s.Locks[l.Name]; !held {
-		s.Locks[l.Name] = lock{l.Name, l.Owner, e.Index}
+	current, held := s.Locks.Get(l.Name)
+	if !held {
+		current = lock{l.Name, l.Owner, e.Index}
+		s.Locks.Put(l.Name, current)
 	} else if current.Owner != l.Owner {
 		return lock{}, errHeld
 	}
 	s.Leases.Set(e, l.Name, time.Duration(cmp.Or(l.Seconds, 10))*time.Second)
-	return s.Locks[l.Name], nil
+	return current, nil
 }
 
 func (s *state) release(e oarlock.Entry, l lock) (struct{}, error) {
-	if s.Locks[l.Name] != l {
+	if current, _ := s.Locks.Get(l.Name); current != l {
 		return struct{}{}, errLost
 	}
 	s.unlock(e, l.Name)
@@ -70,32 +70,33 @@ func (s *state) release(e oarlock.Entry, l lock) (struct{}, error) {
 }
 
 func (s *state) unlock(_ oarlock.Entry, name string) {
-	delete(s.Locks, name)
+	s.Locks.Delete(name)
 	s.Leases.Stop(name)
 	s.Changed("lock/" + name)
 }
 
 func (s *state) put(_ oarlock.Entry, c change) (change, error) {
-	if c.Lock != (lock{}) && s.Locks[c.Lock.Name] != c.Lock {
+	if current, _ := s.Locks.Get(c.Lock.Name); c.Lock != (lock{}) && current != c.Lock {
 		return change{}, errLost
 	}
 	s.Changes++
 	c.Number = s.Changes
-	s.Values[c.Key], s.Outbox = c, append(s.Outbox, c)
+	s.Values.Put(c.Key, c)
+	s.Outbox.Put(c.Number, c)
 	s.Changed("key/" + c.Key)
 	s.Changed("outbox")
 	return c, nil
 }
 
-// delivered removes the changes up to a number from the outbox, and returns how many remain.
+// delivered removes a change from the outbox, and returns how many remain.
 func (s *state) delivered(_ oarlock.Entry, number uint64) (int, error) {
-	s.Outbox = slices.DeleteFunc(s.Outbox, func(c change) bool { return c.Number <= number })
-	return len(s.Outbox), nil
+	s.Outbox.Delete(number)
+	return s.Outbox.Len(), nil
 }
 
 // watch waits until a key has a change numbered higher than c.After, and returns the key's latest change.
 func (s *state) watch(c cursor) (change, error) {
-	if latest := s.Values[c.Key]; latest.Number > c.After {
+	if latest, _ := s.Values.Get(c.Key); latest.Number > c.After {
 		return latest, nil
 	}
 	return change{}, oarlock.NotYet("key/" + c.Key)

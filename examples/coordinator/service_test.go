@@ -39,7 +39,7 @@ func TestServiceIsDeterministic(t *testing.T) {
 }
 
 func TestLeaseWithoutSecondsLastsTenSeconds(t *testing.T) {
-	s := &state{Locks: map[string]lock{}}
+	s := &state{}
 	_, err := s.acquire(oarlock.Entry{Index: 1}, lease{Name: "job", Owner: "ada"})
 	require.NoError(t, err)
 	due, _ := s.Leases.Due("job")

@@ -16,10 +16,13 @@ import (
 	"github.com/oarlock/oarlock"
 )
 
-var words = oarlock.NewModel(map[string]int{}, func(counts map[string]int, _ oarlock.Entry, word string) (int, error) {
-	counts[word]++
-	return counts[word], nil
-}).Named("words").Strict()
+type state struct{ Counts oarlock.Table[string, int] }
+
+var words = oarlock.NewModel(&state{}, func(s *state, _ oarlock.Entry, word string) (int, error) {
+	count, _ := s.Counts.Get(word)
+	s.Counts.Put(word, count+1)
+	return count + 1, nil
+}).Named("words")
 
 func main() {
 	file := flag.String("config", "/etc/oarlock/cluster.toml", "the cluster's configuration file")
@@ -53,7 +56,7 @@ func routes(node *oarlock.Node) http.Handler {
 	})
 	mux.HandleFunc("GET /words", func(w http.ResponseWriter, r *http.Request) {
 		var counts map[string]int
-		err := words.Read(r.Context(), node, func(state map[string]int) { counts = maps.Clone(state) })
+		err := words.Read(r.Context(), node, func(s *state) { counts = maps.Collect(s.Counts.All()) })
 		respond(w, counts, err)
 	})
 	return mux

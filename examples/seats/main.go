@@ -61,7 +61,7 @@ func (s service) put(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case err == nil:
 		fmt.Fprintln(w, "booked seats:", booked)
-	case errors.As(err, &refused): // book returned an error.
+	case errors.As(err, &refused): // book has failed, and has changed nothing.
 		http.Error(w, refused.Reason, http.StatusConflict)
 	case oarlock.NotApplied(err): // The command was not executed, and never will be.
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)
@@ -73,10 +73,14 @@ func (s service) put(w http.ResponseWriter, r *http.Request) {
 func (s service) get(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithTimeout(r.Context(), 10*time.Second)
 	defer cancel()
-	seat, guest := r.PathValue("seat"), make(chan string, 1)
-	if err := seats.Read(ctx, s.node, func(h *hall) { guest <- h.Guests[seat] }); err != nil {
+	seat, found := r.PathValue("seat"), make(chan string, 1)
+	err := seats.Read(ctx, s.node, func(h *hall) {
+		guest, _ := h.Guests.Get(seat)
+		found <- guest
+	})
+	if err != nil {
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)
 		return
 	}
-	fmt.Fprintln(w, <-guest)
+	fmt.Fprintln(w, <-found)
 }

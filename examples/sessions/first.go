@@ -49,7 +49,7 @@ func (u users) tokensOf(user string) (tokens []string) {
 }
 
 var (
-	first = oarlock.ModelOf(&firstState{Users: users{}}).Named("sessions").Strict().
+	first = oarlock.ModelOf(&firstState{Users: users{}}).Named("sessions").
 		OnTimer("Leases", func(s *firstState, _ oarlock.Entry, token string) { delete(s.Users, token) })
 	logIn = oarlock.NewCommand(first, "login", func(s *firstState, e oarlock.Entry, l login) (struct{}, error) {
 		return s.Users.logIn(&s.Leases, e, l)

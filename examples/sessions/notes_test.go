@@ -30,7 +30,7 @@ type note struct {
 
 var errChanged = errors.New("the note has changed since it was read")
 
-var notebookModel = oarlock.ModelOf(&notebook{}).Named("notebook").Strict().Atomic().Errors(errChanged)
+var notebookModel = oarlock.ModelOf(&notebook{}).Named("notebook").Errors(errChanged)
 
 var getNote = oarlock.NewQuery(notebookModel, "get", func(s *notebook, title string) (note, error) {
 	n, _ := s.Notes.Get(title)

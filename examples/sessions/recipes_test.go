@@ -32,7 +32,7 @@ type order struct {
 var shopModel = oarlock.ModelOf(&shop{
 	Customers: oarlock.Indexed(byMail),
 	Orders:    oarlock.Indexed(byCustomer),
-}).Named("shop").Strict().Atomic()
+}).Named("shop")
 
 var buy = oarlock.NewCommand(shopModel, "buy", func(s *shop, _ oarlock.Entry, o order) (uint64, error) {
 	s.LastOrder++

@@ -13,13 +13,16 @@ import (
 	"github.com/oarlock/oarlock"
 )
 
-var words = oarlock.NewModel(map[string]int{}, func(counts map[string]int, _ oarlock.Entry, word string) (int, error) {
-	counts[word]++
-	return counts[word], nil
-}).Named("words").Strict()
+type state struct{ Counts oarlock.Table[string, int] }
 
-var distinct = oarlock.NewQuery(words, "distinct", func(counts map[string]int, _ struct{}) (int, error) {
-	return len(counts), nil
+var words = oarlock.NewModel(&state{}, func(s *state, _ oarlock.Entry, word string) (int, error) {
+	count, _ := s.Counts.Get(word)
+	s.Counts.Put(word, count+1)
+	return count + 1, nil
+}).Named("words")
+
+var distinct = oarlock.NewQuery(words, "distinct", func(s *state, _ struct{}) (int, error) {
+	return s.Counts.Len(), nil
 })
 
 var kinds = map[string]oarlock.Kind{

@@ -13,15 +13,16 @@ import (
 )
 
 type (
-	state   struct{ Counts map[string]int }
+	state   struct{ Counts oarlock.Table[string, int] }
 	command struct{ Word string }
 	result  struct{ Count int }
 )
 
-var words = oarlock.NewModel(&state{Counts: map[string]int{}}, func(s *state, _ oarlock.Entry, c command) (result, error) {
-	s.Counts[c.Word]++
-	return result{Count: s.Counts[c.Word]}, nil
-}).Named("words").Strict()
+var words = oarlock.NewModel(&state{}, func(s *state, _ oarlock.Entry, c command) (result, error) {
+	count, _ := s.Counts.Get(c.Word)
+	s.Counts.Put(c.Word, count+1)
+	return result{Count: count + 1}, nil
+}).Named("words")
 
 func main() {
 	id := flag.Uint64("id", 1, "this server's id")

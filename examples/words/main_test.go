@@ -7,7 +7,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strconv"
 	"strings"
 	"sync"
@@ -50,20 +49,6 @@ func TestReadmeProgramBuildsAndSurvivesTheLossOfTheLeader(t *testing.T) {
 	exit, err := server.Wait()
 	require.NoError(t, err)
 	require.True(t, exit.Success(), "the program closes its node at SIGTERM: %v", exit)
-}
-
-// The README's block with a table replaces the state and the model of its program.
-func TestReadmeProgramAlsoWorksWithItsTable(t *testing.T) {
-	if testing.Short() && os.Getenv("OARLOCK_SLOW_TESTS") == "" {
-		t.Skip("slow: make test-all runs it")
-	}
-	readme, err := os.ReadFile("../../README.md")
-	require.NoError(t, err)
-	block := regexp.MustCompile("```go\n([^`]*oarlock.Table[^`]*)```").FindSubmatch(readme)
-	require.NotNil(t, block, "the README shows no table")
-	replaced := regexp.MustCompile(`(?ms)^\tstate .*?\n|^var words .*?\n\n`)
-	program := replaced.ReplaceAllString(readmeProgram(t), "") + string(block[1])
-	killAndRestartLeader(t, t.TempDir(), build(t, program), "-members", memberList(freeAddresses(t, 3)))
 }
 
 // build compiles a program in a module of its own, and returns the path of the executable.

@@ -14,6 +14,7 @@ type Gaps struct {
 	InitialValues bool     // the empty state or an added field has come from the program
 	MaybeNotEmpty bool     // there are signs, but no proof, that Restore has kept data before the entries
 	EarlyWrites   bool     // the program has refused a write to a table that was not active yet
+	Panics        bool     // the program has undone a command or timer after a runtime error
 }
 
 // Gaps returns the gaps of all entries since New. It is zero unless the machine is a layer.

@@ -72,6 +72,7 @@ func (a *Applier) Restore(meta raft.SnapshotMeta) (err error) {
 			unusable, err = err, nil
 		} else {
 			a.forgetEarlyWrites()
+			a.forgetReplayedPanics()
 		}
 		return err
 	})

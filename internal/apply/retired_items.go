@@ -20,7 +20,7 @@ func (a *Applier) CheckNoRetiredItems(base raft.SnapshotMeta, last raft.Index) e
 	}
 	rules, err := a.rulesOfSnapshot(base)
 	if err == nil {
-		err = a.program.checkNotRetired(rules.Schema, active.Schema)
+		err = a.program.checkNotRetired(rules.Schema, active)
 	}
 	next := logHistory(a.ctx, a.log, a.group)(base.Index+1, last+1)
 	for index := base.Index; index < last && err == nil; {
@@ -34,7 +34,7 @@ func (a *Applier) CheckNoRetiredItems(base raft.SnapshotMeta, last raft.Index) e
 		}
 		for body := range b.Entries() {
 			rules, _, malformed := wire.DecodeUpgrade(body)
-			err = errors.Join(err, malformed, a.program.checkNotRetired(rules.Schema, active.Schema))
+			err = errors.Join(err, malformed, a.program.checkNotRetired(rules.Schema, active))
 		}
 	}
 	return err
@@ -52,10 +52,10 @@ func (a *Applier) rulesOfSnapshot(meta raft.SnapshotMeta) (wire.Rules, error) {
 	return at.ActiveRules(), errors.Join(err, file.Close())
 }
 
-func (p *Program) checkNotRetired(items, active []string) error {
+func (p *Program) checkNotRetired(items []string, active wire.Rules) error {
 	for _, item := range items {
-		_, isActive := slices.BinarySearch(active, item)
-		if _, has := slices.BinarySearch(p.Schema, item); !has && !isActive {
+		_, isActive := slices.BinarySearch(active.Schema, item)
+		if _, has := slices.BinarySearch(p.SchemaUnder(active), item); !has && !isActive {
 			return fmt.Errorf("the history uses %q, which this program no longer has", item)
 		}
 	}

@@ -123,6 +123,7 @@ func (a *Applier) decodeAndFinishUpload(b raft.Block, i raft.Index, body []byte)
 		}
 		a.hollow.trust()
 		a.forgetEarlyWrites()
+		a.forgetReplayedPanics()
 		a.noteDroppedByRollback()
 		a.recordChanges.records = nil // Drop the pending changes: the restore has replaced their records.
 		a.sessions.restore(receipt)

@@ -7,6 +7,8 @@ import (
 	"log/slog"
 	"net"
 	"path/filepath"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -148,6 +150,13 @@ func (s bankServer) rollBack(dir string) string {
 	return s.state()
 }
 
+// itemsBelowLevel3 returns a machine's schema without the items that have no effect in the groups of earlier releases.
+func itemsBelowLevel3(machine statemachine.StateMachine) []string {
+	return slices.DeleteFunc(machine.(statemachine.Typed).Schema(), func(item string) bool {
+		return strings.HasPrefix(item, "oarlock:strict") || item == "state.oarlock:atomic from level 3"
+	})
+}
+
 // continueBank restarts a store, retries its calls, ends the hold, and executes the commands again.
 func continueBank(t *testing.T, dir string, start starter, calls []sessionCall) (s bankServer, r bankRecording) {
 	machine := newBank()
@@ -156,7 +165,7 @@ func continueBank(t *testing.T, dir string, start starter, calls []sessionCall) 
 		r.Sessions = append(r.Sessions, s.execute(c))
 	}
 	require.NoError(t, s.Close())
-	r.Schema, r.Hash = machine.(statemachine.Typed).Schema(), machine.(statemachine.Hasher).StateHash()
+	r.Schema, r.Hash = itemsBelowLevel3(machine), machine.(statemachine.Hasher).StateHash()
 
 	s = startBank(t, dir, newBank(), start)
 	_, err := s.Upgrade(s.ctx, oarlock.UpgradeRelease)

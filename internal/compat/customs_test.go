@@ -108,7 +108,7 @@ func continueCustoms(t *testing.T, dir string, with settings, calls []sessionCal
 	}
 	r.Stored = encodedCustoms(s)
 	require.NoError(t, s.Close())
-	r.Schema, r.Hash = machine.(statemachine.Typed).Schema(), machine.(statemachine.Hasher).StateHash()
+	r.Schema, r.Hash = itemsBelowLevel3(machine), machine.(statemachine.Hasher).StateHash()
 	s = startHarbor(t, dir, with, customsModel.New())
 	for n := int32(12); n < 15; n++ {
 		result, err := s.Propose(s.ctx, declare.Encode(form(n)))

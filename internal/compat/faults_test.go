@@ -32,7 +32,7 @@ const faultyCommands = 9
 
 var faultyPrograms = map[string]faultyProgram{
 	"refusal":                 programOf(oarlock.NewModel(&purse{}, (*purse).move)),
-	"refusal-beside-a-map":    programOf(oarlock.NewModel(&notedPurse{Notes: map[int]string{}}, (*notedPurse).move)),
+	"refusal-beside-a-map":    programOf(oarlock.NewModel(&notedPurse{Notes: map[int]string{}}, (*notedPurse).move).NotAtomic()),
 	"large-result":            programOf(oarlock.NewModel(&purse{}, (*purse).drain)),
 	"large-result-atomic":     programOf(oarlock.NewModel(&purse{}, (*purse).drain).Atomic()),
 	"loop":                    programOf(oarlock.NewModel(&purse{}, (*purse).sweep)),

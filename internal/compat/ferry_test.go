@@ -78,7 +78,7 @@ func continueFerry(t *testing.T, dir string, with settings, calls []sessionCall)
 	}
 	r.Stored = linesOfState(s)
 	require.NoError(t, s.Close())
-	r.Schema, r.Hash = machine.(statemachine.Typed).Schema(), machine.(statemachine.Hasher).StateHash()
+	r.Schema, r.Hash = itemsBelowLevel3(machine), machine.(statemachine.Hasher).StateHash()
 	s = startHarbor(t, dir, with, model.New())
 	for n := 30; n < 35; n++ {
 		result, err := s.Propose(s.ctx, model.Encode(n))

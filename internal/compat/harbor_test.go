@@ -153,7 +153,7 @@ func continueHarbor(t *testing.T, dir string, with settings, calls []sessionCall
 	}
 	r.Stored = linesOfState(s)
 	require.NoError(t, s.Close())
-	r.Schema, r.Hash = machine.(statemachine.Typed).Schema(), machine.(statemachine.Hasher).StateHash()
+	r.Schema, r.Hash = itemsBelowLevel3(machine), machine.(statemachine.Hasher).StateHash()
 	r.Results, r.Final = dockMoreShips(t, dir, with)
 	return r
 }

@@ -4,6 +4,7 @@ package panics
 import (
 	"errors"
 	"fmt"
+	"reflect"
 	"runtime"
 	"strings"
 
@@ -33,6 +34,7 @@ func NewError(value any) error {
 	for thrown, more := false, true; more; {
 		var f runtime.Frame
 		f, more = frames.Next()
+		thrown = thrown && f.Function != repeatName
 		if thrown && !strings.HasPrefix(f.Function, "runtime.") {
 			e.frames = append(e.frames, f)
 		}
@@ -40,6 +42,11 @@ func NewError(value any) error {
 	}
 	return e
 }
+
+// Repeat continues a recovered panic. Call it from the deferred function. NewError then finds the original place.
+func Repeat(value any) { panic(value) }
+
+var repeatName = runtime.FuncForPC(reflect.ValueOf(Repeat).Pointer()).Name()
 
 // Error returns the panic value and the location of the panic.
 func (e *panicError) Error() string {

@@ -2,67 +2,27 @@ package typed
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"reflect"
+	"runtime"
 	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/panics"
 )
-
-// While atomicItem is active, a command that fails changes nothing (design/transactions.md#the-switch). The item looks like
-// a field of the state, because releases without atomic commands stop at an unknown field, but ignore a new kind of item.
-// Its name is not an identifier, so no program can have or drop such a field.
-const (
-	atomicField = "oarlock:atomic"
-	atomicItem  = stateRoot + "." + atomicField + " commands"
-)
-
-// DeclareAtomic adds atomicItem to the program's schema. It returns an error unless a shallow copy can undo the state.
-func (c *Codec) DeclareAtomic() error {
-	root := c.empty.Type()
-	switch {
-	case root.Kind() != reflect.Struct:
-		return fmt.Errorf("the state is a %s, whose changes cannot be undone; use a struct with a table", root)
-	case methodSetOf(root).any():
-		return ownEncodingError(root)
-	}
-	for f := range root.Fields() {
-		hasOwnUndo := isTable(f.Type) || isTimers(f.Type) || f.Type == topicsType
-		if !hasOwnUndo && droppedNames(f) == nil && sharesMemory(f.Type) {
-			return fmt.Errorf("%s.%s contains a map, a slice or a pointer, whose changes cannot be undone; "+
-				"use a table, which may have just one row", root, f.Name)
-		}
-	}
-	c.atomic = true
-	return nil
-}
-
-// ownEncodingError refuses a state whose fields are not in the schema. Earlier releases would ignore atomicItem there.
-func ownEncodingError(root reflect.Type) error {
-	return fmt.Errorf("%s has its own encoding, so it cannot have atomic commands; remove the encoding methods", root)
-}
-
-// sharesMemory reports whether a change of a value of type t can also change a shallow copy of that value.
-func sharesMemory(t reflect.Type) bool {
-	return holds(t, func(t reflect.Type) bool {
-		return slices.Contains([]reflect.Kind{
-			reflect.Map, reflect.Slice, reflect.Pointer, reflect.Interface, reflect.Func, reflect.Chan, reflect.UnsafePointer,
-		}, t.Kind())
-	})
-}
 
 // A fieldCopy undoes the changes to the state's struct. Tables and timers are only references there.
 type fieldCopy struct {
 	saved reflect.Value
-	// The other fields are empty unless the program does not declare atomic commands, but its group has them. They locate
-	// the fields for which a shallow copy is not enough.
+	// These locate the fields for which a shallow copy is not enough.
 	cloned  [][]int // active fields, which get a deep copy
 	ignored [][]int // inactive fields, whose values are not replicated
+
+	elements int // those in cloned, as of the last Hash
 }
 
-// fieldCopyUnder returns nil unless a schema makes commands atomic.
-func fieldCopyUnder(items []string, state *tree) *fieldCopy {
-	if !has(items, atomicItem) {
-		return nil
-	}
+func newFieldCopy(state *tree) *fieldCopy {
 	c := &fieldCopy{saved: reflect.New(state.root.typ).Elem()}
 	c.findShared(state.root, nil)
 	return c
@@ -99,6 +59,76 @@ func (c *fieldCopy) restore(root reflect.Value) {
 	root.Set(c.saved)
 }
 
+// Copies of these sizes take about half a millisecond, and a hundredth of that.
+const (
+	largeCopyElements = 1000
+	largeCopyBytes    = 256 << 10
+)
+
+// measure counts the elements of the deep copy. c may be nil.
+func (c *fieldCopy) measure(root reflect.Value) {
+	if c == nil {
+		return
+	}
+	c.elements = 0
+	for _, index := range c.cloned {
+		c.elements += countElements(root.FieldByIndex(index))
+	}
+}
+
+// countElements returns the number of values in the maps and slices of v. Bytes do not count.
+func countElements(v reflect.Value) (count int) {
+	switch t := v.Type(); {
+	case isBytes(t) || !sharesMemory(t) || t.PkgPath() != "" && isOpaque(t):
+	case t.Kind() == reflect.Struct:
+		for i := range v.NumField() {
+			if t.Field(i).IsExported() {
+				count += countElements(v.Field(i))
+			}
+		}
+	case t.Kind() == reflect.Map, t.Kind() == reflect.Slice, t.Kind() == reflect.Array:
+		count = v.Len()
+		if sharesMemory(t.Elem()) && count < largeCopyElements {
+			for _, element := range v.Seq2() {
+				count += countElements(element)
+			}
+		}
+	}
+	return count
+}
+
+// largeCopyAdvice names a copy that slows each command.
+func (s *State) largeCopyAdvice() []string {
+	c, root := s.fieldCopy, s.codec.empty.Type()
+	switch {
+	case c == nil:
+	case c.elements >= largeCopyElements:
+		largest := slices.MaxFunc(c.cloned, func(a, b []int) int {
+			return cmp.Compare(shallowLength(s.root.FieldByIndex(a)), shallowLength(s.root.FieldByIndex(b)))
+		})
+		return []string{fmt.Sprintf("commands are slow, because each first copies over %d elements of fields such as %s.%s; "+
+			"move them into a table", largeCopyElements, root, root.FieldByIndex(largest).Name)}
+	case root.Size() >= largeCopyBytes:
+		return []string{fmt.Sprintf("commands are slow, because each first copies the %d KiB of %s; move its arrays into a table",
+			root.Size()>>10, root)}
+	}
+	return nil
+}
+
+func shallowLength(v reflect.Value) int {
+	if v.Kind() == reflect.Map || v.Kind() == reflect.Slice {
+		return v.Len()
+	}
+	return 0
+}
+
+// ErrPanicked refuses a command whose function has hit a runtime error. The text is replicated, so it lacks the runtime's own,
+// which can differ between builds.
+var ErrPanicked = errors.New("the command has hit a bug in the application, and was undone; the server's log has the stack")
+
+// UndoesAllFailures reports whether Execute also undoes a function that panics, or whose result is unusable.
+func (s *State) UndoesAllFailures() bool { return s.fieldCopy != nil && !s.undoesOnlyErrors() }
+
 // Execute runs a command's function, as UseTables does. If commands are atomic, an error leaves the state as it was.
 func (s *State) Execute(function func() error) error {
 	if s.fieldCopy == nil {
@@ -115,7 +145,7 @@ func (s *State) executeAtomically(function func() error) error {
 	s.fieldCopy.save(s.root)
 	log.begin()
 	defer log.end()
-	err := s.UseTables(true, function)
+	err := s.survive(function)
 	if err != nil {
 		s.fieldCopy.restore(s.root)
 		log.revert()
@@ -123,9 +153,47 @@ func (s *State) executeAtomically(function func() error) error {
 	return err
 }
 
-// Fire is like Execute, for the function of a timer that Expire has passed on. Only a write to a table can fail there. A
-// timer has no caller, so Inspect reports that.
-func (s *State) Fire(field int, key string, function func()) {
+// survive is like UseTables, but returns ErrPanicked for a runtime error in the application's code
+// (design/transactions.md#panics).
+func (s *State) survive(function func() error) (err error) {
+	if s.undoesOnlyErrors() {
+		return s.UseTables(true, function)
+	}
+	hasReturned := false
+	defer func() {
+		if hasReturned || s.tables.isRunning || !s.MaySurvive() {
+			return
+		}
+		value := recover()
+		_, isRuntimeError := value.(runtime.Error)
+		_, isExplicit := value.(*runtime.PanicNilError)
+		switch {
+		case isRuntimeError && !isExplicit:
+			s.panicked, err = cmp.Or(s.panicked, panics.NewError(value)), ErrPanicked
+		case value != nil: // It is nil during runtime.Goexit.
+			panics.Repeat(value)
+		}
+	}()
+	err = s.UseTables(true, function)
+	hasReturned = true
+	return err
+}
+
+// TakePanic returns the first panic that was undone since its last call, with the stack, or nil.
+func (s *State) TakePanic() error {
+	err := s.panicked
+	if err != nil {
+		s.panicked = nil
+	}
+	return err
+}
+
+// timerRetry is how long a timer waits after its function has panicked. It decides results, so only a new level can change it.
+const timerRetry = int64(time.Minute)
+
+// Fire is like Execute, for the function of a timer that Expire has passed on at the cluster time now. It fails only by a
+// panic, or at a write to a table. A timer has no caller, so Inspect reports the latter.
+func (s *State) Fire(field int, key string, now int64, function func()) {
 	var nextDue int64
 	var isSetAgain bool
 	earlyBefore := s.tables.earlyWrites
@@ -136,6 +204,10 @@ func (s *State) Fire(field int, key string, function func()) {
 	})
 	s.tables.earlyTimerWrites += s.tables.earlyWrites - earlyBefore
 	if err == nil || s.fieldCopy == nil {
+		return
+	}
+	if errors.Is(err, ErrPanicked) { // A corrected release can then do the timer's work.
+		s.timers[field].Set(key, now+timerRetry)
 		return
 	}
 	if isSetAgain { // Otherwise one failure would end a chain of batches.

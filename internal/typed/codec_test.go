@@ -166,7 +166,7 @@ func TestAdmissionLimitsTheMemoryOfACommand(t *testing.T) {
 		for budget, want := range map[int64]error{24: errTooLarge, 25: nil} {
 			v.SetZero()
 			d := decoder{reader: reader{data: []byte(c.command)}, depthMax: commandDepthMax, budget: budget}
-			require.Equal(t, want, d.decode(new(Codec).newTree(commandRoot, v.Type(), reflect.Value{}).root, v), "%s", v.Type())
+			require.Equal(t, want, d.decode(new(Codec).newTree(commandRoot, v.Type(), reflect.Value{}, false).root, v), "%s", v.Type())
 		}
 	}
 }
@@ -295,7 +295,7 @@ func BenchmarkHash(b *testing.B) {
 	} {
 		b.Run(name, func(b *testing.B) {
 			v := reflect.Indirect(reflect.ValueOf(build()))
-			n := new(Codec).newTree(stateRoot, v.Type(), v).root
+			n := new(Codec).newTree(stateRoot, v.Type(), v, false).root
 			snapshot, err := encode(typedState, n, v)
 			require.NoError(b, err)
 			b.SetBytes(int64(len(snapshot)))

@@ -8,7 +8,7 @@ import (
 )
 
 // Programs add MarshalText to an enum for JSON or for logs. Snapshots and commands ignore that method. Results ignore it
-// only in a strict model, because released programs send the text to callers in other languages.
+// only in a strict model or group, because released programs send the text to callers in other languages.
 
 // hasLoneEncoder reports whether n is a bool, number or string that has MarshalText or MarshalBinary, and no decoding
 // method.
@@ -47,7 +47,7 @@ func (n *node) adopt(ours, theirs string) bool {
 func (s *State) pendingEnum() string {
 	for _, call := range s.trees.calls {
 		for _, n := range call.result.risky {
-			if n.isEnum() && n.ignoresEncoder && !s.codec.Strict {
+			if n.isEnum() && n.ignoresEncoder && !call.result.strict {
 				return call.result.name + ": " + n.risk
 			}
 		}

@@ -29,7 +29,11 @@ func (s *State) FollowsEntries() bool { return !s.isAnnounced }
 func (s *State) FollowLevel(level uint64) {
 	if level = min(max(level, unannouncedLevelMin), LevelMax); level != s.level {
 		s.prepareRise(level)
+		keptNilMaps := s.keepsNilMaps()
 		s.setLevel(level)
+		if keptNilMaps && !s.keepsNilMaps() {
+			s.makeMapsIfEmpty()
+		}
 	}
 }
 
@@ -37,7 +41,10 @@ func (s *State) FollowLevel(level uint64) {
 func (s *State) setLevel(level uint64) {
 	s.level, s.view = level, nil
 	s.tables.level = level
-	s.fieldCopy = fieldCopyUnder(s.items, s.trees.state)
+	s.fieldCopy = nil
+	if s.isAtomic() {
+		s.fieldCopy = newFieldCopy(s.trees.state)
+	}
 }
 
 // prepareRise reloads the fields if the state is about to reach level 3. It cannot fail, because an error would stop every

@@ -46,7 +46,12 @@ type guestbook struct {
 var zoned = time.Unix(5, 0).In(time.FixedZone("", 3600))
 
 func newGuestbook(t *testing.T) *State {
-	return newState(t, reflect.ValueOf(&guestbook{}), stringType)
+	c, err := NewCodec(reflect.ValueOf(&guestbook{}), stringType, stringType)
+	require.NoError(t, err)
+	require.NoError(t, c.DeclareNotAtomic())
+	s, err := c.NewState()
+	require.NoError(t, err)
+	return s
 }
 
 func captured(t *testing.T, s *State) []byte {

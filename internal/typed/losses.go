@@ -2,6 +2,7 @@ package typed
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"reflect"
 	"slices"
@@ -71,7 +72,9 @@ func omittedFields(t reflect.Type) (omitted [][]int) {
 	return omitted
 }
 
-// risky appends a value of a call whose type has a risk. It refuses an argument whose data would be lost. If the
+var errLosesData = errors.New("it would lose data")
+
+// risky appends a value of a call whose type has a risk. It refuses a value whose data would be lost. If the
 // receiver gets another value in any other way, risky adds the risk to e.losses.
 func (e *encoder) risky(n *node, v reflect.Value) error {
 	start, isArgument := len(e.out), e.format == commandFormat
@@ -91,7 +94,9 @@ func (e *encoder) risky(n *node, v reflect.Value) error {
 	case isArgument && unreadable: // The leader rejects the command, and names the cause.
 	case !unreadable && !arrivesChanged(n, v, received):
 	case isArgument && (!n.isText() || ignoresText(v, e.out[start:])):
-		return fmt.Errorf("it would lose data: %s", n.risk)
+		return fmt.Errorf("%w: %s", errLosesData, n.risk)
+	case e.refusesLoss && !unreadable && !n.isText():
+		return fmt.Errorf("%w: %s", errLosesData, n.risk)
 	case !slices.Contains(e.losses, n):
 		e.losses = append(e.losses, n)
 	}

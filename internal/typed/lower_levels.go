@@ -40,6 +40,21 @@ func (s *State) losesPointersToNil() bool { return s.level < level3 }
 // snapshotsLoseZones reports whether a time outside tables comes back from a snapshot in UTC.
 func (s *State) snapshotsLoseZones() bool { return s.level < level3 }
 
+// isAtomicOnlyOnRequest reports whether only a program with Atomic undoes a command.
+func (s *State) isAtomicOnlyOnRequest() bool { return s.level < level3 }
+
+// undoesOnlyErrors reports whether an atomic command's panic stops the replica, and its unusable result leaves it executed.
+func (s *State) undoesOnlyErrors() bool { return s.level < level3 }
+
+// endsAtomicityUnasked reports whether a program starts although it would end the group's atomicity without NotAtomic.
+func endsAtomicityUnasked(level uint64) bool { return level < level3 }
+
+// keepsNilMaps reports whether a map that the empty state leaves nil stays nil.
+func (s *State) keepsNilMaps() bool { return s.level < level3 }
+
+// losesFieldsOfResults reports whether a command succeeds although an encoding method has dropped a part of its result.
+func (s *State) losesFieldsOfResults() bool { return s.level < level3 }
+
 // Below level 1.
 
 // decodesAsTheLibrary reports whether commands and snapshots may have numbers out of range, unknown fields, trailing bytes

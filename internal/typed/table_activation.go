@@ -41,7 +41,7 @@ func (c *tableContent) drop() {
 }
 
 // NeedsSchema reports whether the program has a table or declares atomic commands. Neither is active without a schema.
-func (s *State) NeedsSchema() bool { return s.HasTables() || s.codec.atomic }
+func (s *State) NeedsSchema() bool { return s.HasTables() || s.codec.choice == chosenAtomic }
 
 // requireSchema returns an error if the program needs a schema, but the group has none.
 func (s *State) requireSchema() error {

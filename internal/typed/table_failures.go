@@ -51,7 +51,7 @@ func (s *State) UseTables(writable bool, function func() error) error {
 
 func (s *State) guardTables(writable bool, function func() error) (err error) {
 	set := &s.tables
-	set.writable, set.failure = writable, nil
+	set.writable, set.isRunning, set.failure = writable, false, nil
 	defer func() {
 		if set.failure != nil {
 			_ = recover() // The panic is set.failure, or a consequence of it.

@@ -122,13 +122,24 @@ func (t *Table[K, V]) Scan(first *K) iter.Seq2[K, V] {
 
 func (r Range[K, V]) each(first *K, yield func(K, V) bool) {
 	t, span := r.table, r.span(first)
-	switch {
-	case t == nil || t.count == 0 || !isBefore(span.From, span.To):
-	case r.indexer == nil:
+	if t == nil || t.count == 0 || !isBefore(span.From, span.To) {
+		return
+	}
+	t.set.isRunning = true
+	if r.indexer == nil {
 		yieldRows(t, span, yield)
-	default:
+	} else {
 		yieldEntries(t, r.indexer, span, yield)
 	}
+	t.set.isRunning = false
+}
+
+// runBody calls the body of a loop, which is the application's code.
+func runBody[K, V any](set *tableSet, body func(K, V) bool, key K, value V) bool {
+	set.isRunning = false
+	continues := body(key, value)
+	set.isRunning = true
+	return continues
 }
 
 func yieldRows[K comparable, V any](t *table, span rows.Span, yield func(K, V) bool) {
@@ -144,7 +155,7 @@ func yieldRows[K comparable, V any](t *table, span rows.Span, yield func(K, V) b
 		}
 		var row V // A new variable for each row, because a decoding method may keep a pointer to it.
 		t.mustRead(t.codec.decode(data, reflect.ValueOf(&row).Elem()))
-		if !yield(key, row) {
+		if !runBody(t.set, yield, key, row) {
 			return
 		}
 	}
@@ -159,7 +170,7 @@ func yieldEntries[I comparable, K any](t *table, x *Indexer, span rows.Span, yie
 	if !t.set.writable || t.set.loopsYieldOldRows() {
 		for entry := range entries {
 			t.mustRead(decodeKey(entry, reflect.ValueOf(&pair).Elem()))
-			if !yield(pair.InIndex, pair.InTable) {
+			if !runBody(t.set, yield, pair.InIndex, pair.InTable) {
 				return
 			}
 		}
@@ -168,7 +179,7 @@ func yieldEntries[I comparable, K any](t *table, x *Indexer, span rows.Span, yie
 	loop := indexLoop{table: t, indexer: x, span: span, pair: reflect.ValueOf(&pair).Elem()}
 	loop.run(entries, func(entry []byte) bool {
 		t.mustRead(decodeKey(entry, loop.pair))
-		return yield(pair.InIndex, pair.InTable)
+		return runBody(t.set, yield, pair.InIndex, pair.InTable)
 	})
 }
 

@@ -102,6 +102,8 @@ func (r bankRelease) model() (*oarlock.Model[*bank, payment, receipt], *oarlock.
 	model := oarlock.NewModel(empty, (*bank).pay).Errors(errOverdrawn)
 	if r.atomic {
 		model.Atomic()
+	} else {
+		model.NotAtomic()
 	}
 	return model, oarlock.NewQuery(model, "books", func(b *bank, _ bool) (books, error) {
 		return books{maps.Collect(b.Accounts.All()), b.Attempts}, nil

@@ -87,7 +87,7 @@ var shops = []shop{
 func newShop[O any](empty func() O, open func(*O) orders) (s shop) {
 	first := oarlock.NewModel(&shopState[O]{empty()}, func(s *shopState[O], _ oarlock.Entry, r request) (bool, error) {
 		return store(open(&s.Orders), r)
-	})
+	}).NotAtomic()
 	s.propose = first.Propose
 	s.stock = oarlock.NewQuery(first, "stock", func(s *shopState[O], _ bool) (stock, error) {
 		return stock{Orders: maps.Collect(open(&s.Orders).All())}, nil
@@ -107,8 +107,8 @@ func newShop[O any](empty func() O, open func(*O) orders) (s shop) {
 		}
 		return nil
 	}
-	second := oarlock.NewModel(&indexedState[O]{Orders: empty()}, storeWithIndex)
-	third := oarlock.NewModel(&indexedState[O]{Orders: empty()}, storeOnly).Version(2, fillIndex, storeWithIndex)
+	second := oarlock.NewModel(&indexedState[O]{Orders: empty()}, storeWithIndex).NotAtomic()
+	third := oarlock.NewModel(&indexedState[O]{Orders: empty()}, storeOnly).NotAtomic().Version(2, fillIndex, storeWithIndex)
 	for _, m := range []*oarlock.Model[*indexedState[O], request, bool]{second, third} {
 		s.note = oarlock.NewCommand(m, "note", func(s *indexedState[O], _ oarlock.Entry, id int) (bool, error) {
 			s.Index.Put(-id, true)
@@ -131,6 +131,7 @@ type layer interface {
 	statemachine.Admitter
 	statemachine.Inspector
 	DeclaresTables() bool
+	TakePanic() error
 }
 
 // A build is a machine that counts as a program of its own, although all releases are in one executable.

@@ -65,8 +65,8 @@ func newTimedShop(atomic bool) (s shop) {
 	first := oarlock.NewModel(&timedState{}, func(s *timedState, e oarlock.Entry, r request) (bool, error) {
 		return schedule(&s.Orders, &s.Timers, e, r)
 	}).OnTimer("Timers", func(s *timedState, e oarlock.Entry, key string) { fire(&s.Orders, &s.Timers, e, key, func(int) {}) })
-	if atomic {
-		first.Atomic()
+	if !atomic {
+		first.NotAtomic()
 	}
 	s.propose = first.Propose
 	s.stock = oarlock.NewQuery(first, "stock", func(s *timedState, _ bool) (stock, error) {
@@ -82,8 +82,8 @@ func newTimedShop(atomic bool) (s shop) {
 				}
 			})
 		})
-		if atomic {
-			m.Atomic()
+		if !atomic {
+			m.NotAtomic()
 		}
 		oarlock.NewQuery(m, "stock", func(s *timedIndexedState, _ bool) (stock, error) {
 			return stock{maps.Collect(s.Orders.All()), maps.Collect(s.Index.All())}, nil

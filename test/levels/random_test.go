@@ -113,7 +113,7 @@ func newDepotModel(report func(sight)) *oarlock.Model[*depot, order, int] {
 			report(d.look())
 		}
 		return d.Sum, nil
-	}).OnTimer("Timers", func(d *depot, _ oarlock.Entry, _ string) { d.Sum += timerBonus })
+	}).OnTimer("Timers", func(d *depot, _ oarlock.Entry, _ string) { d.Sum += timerBonus }).NotAtomic()
 }
 
 // oracle is what a depot must contain.

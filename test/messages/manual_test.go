@@ -24,7 +24,7 @@ type state struct {
 
 var (
 	byOwner = oarlock.NewIndex(func(_ string, d *pb.Device) []string { return []string{d.GetOwner()} })
-	model   = oarlock.ModelOf(&state{Devices: oarlock.Indexed(byOwner)}).Named("devices").Strict().Atomic()
+	model   = oarlock.ModelOf(&state{Devices: oarlock.Indexed(byOwner)}).Named("devices")
 
 	register = oarlock.NewCommand(model, "register", func(s *state, e oarlock.Entry, d *pb.Device) (*pb.Device, error) {
 		if _, exists := s.Devices.Get(d.GetName()); exists {

@@ -23,6 +23,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
@@ -100,8 +101,9 @@ type typedMachine interface {
 // traceOf returns the items with a prefix, and a checksum of the whole schema, the command, its answer, the snapshot and the hash.
 func traceOf(t *testing.T, machine oarlock.StateMachine, command []byte, prefix string) string {
 	m := machine.(typedMachine)
-	require.NoError(t, m.SetSchema(statemachine.Schema{Items: m.Schema(), Level: 2}))
-	all := bytes.NewBufferString(fmt.Sprintf("%q %x %x", m.Schema(), command, m.Apply(oarlock.Entry{Command: command})))
+	active, _ := wire.SplitSchema(m.Schema())
+	require.NoError(t, m.SetSchema(statemachine.Schema{Items: active, Level: 2}))
+	all := bytes.NewBufferString(fmt.Sprintf("%q %x %x", active, command, m.Apply(oarlock.Entry{Command: command})))
 	snapshot, err := m.Snapshot()
 	require.NoError(t, err)
 	_, err = snapshot.WriteTo(all)
@@ -130,7 +132,7 @@ func traceStored[K comparable, V any](t *testing.T, key K, value V) string {
 		s.Rows.Put(key, value)
 		s.Plain = append(s.Plain, value)
 		return 0, nil
-	})
+	}).NotAtomic()
 	return traceOf(t, model.New(), model.Encode(0), "state.Rows")
 }
 

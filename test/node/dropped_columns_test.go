@@ -58,10 +58,10 @@ func convertToGrams(s *parcels[inBoth], _ oarlock.Entry) error {
 
 var (
 	weighInGrams   = weigh(func(kilos int) inGrams { return inGrams{Grams: kilos * 1000} })
-	releaseInKilos = oarlock.NewModel(&parcels[inKilos]{}, weigh(func(kilos int) inKilos { return inKilos{kilos} })).Strict()
-	releaseInBoth  = oarlock.NewModel(&parcels[inBoth]{}, weigh(func(kilos int) inBoth { return inBoth{Kilos: kilos} })).Strict().
+	releaseInKilos = oarlock.NewModel(&parcels[inKilos]{}, weigh(func(kilos int) inKilos { return inKilos{kilos} })).NotAtomic()
+	releaseInBoth  = oarlock.NewModel(&parcels[inBoth]{}, weigh(func(kilos int) inBoth { return inBoth{Kilos: kilos} })).NotAtomic().
 			Version(2, convertToGrams, weigh(func(kilos int) inBoth { return inBoth{Grams: kilos * 1000} }))
-	releaseInGrams = oarlock.NewModel(&parcels[inGrams]{}, weighInGrams).Strict().Version(2, nil, weighInGrams)
+	releaseInGrams = oarlock.NewModel(&parcels[inGrams]{}, weighInGrams).NotAtomic().Version(2, nil, weighInGrams)
 )
 
 // parcelCluster has parcels in group 1, and perhaps in a shard.

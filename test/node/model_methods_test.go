@@ -48,6 +48,10 @@ func startAtLevel(t *testing.T, level uint64, program *func() oarlock.StateMachi
 	return cluster
 }
 
+func startAtLevel1(t *testing.T, program *func() oarlock.StateMachine) *servertest.Cluster {
+	return startAtLevel(t, 1, program)
+}
+
 func crashAndSettle(t *testing.T, cluster *servertest.Cluster) {
 	require.NoError(t, cluster.Crash(1))
 	require.NoError(t, cluster.Start(1))
@@ -58,7 +62,7 @@ func TestProblemOfACallLeavesThePastProtected(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		before, after := countingModel[password, int](500), countingModel[password, int](0)
 		command, program := before.Encode("secret"), before.New
-		cluster := startAtLevel(t, wire.LevelMax, &program)
+		cluster := startExisting(t, &program)
 		_, err := cluster.Propose(t.Context(), command)
 		require.NoError(t, err)
 		checkStates(t, cluster)
@@ -102,11 +106,11 @@ func TestEnumThatGainsMarshalTextStaysANumber(t *testing.T) {
 
 // With 0.3.0, such a model worked for callers that read the text.
 func TestEnumThatWasAlwaysTextStaysTextUntilTheModelIsStrict(t *testing.T) {
-	for _, level := range []uint64{1, wire.LevelMax} {
+	for _, start := range []func(*testing.T, *func() oarlock.StateMachine) *servertest.Cluster{startAtLevel1, startExisting} {
 		bubble.Test(t, func(t *testing.T) {
 			m := countingModel[bool, rank](0)
 			program := m.New
-			cluster := startAtLevel(t, level, &program)
+			cluster := start(t, &program)
 			result, err := cluster.Propose(t.Context(), m.Encode(true))
 			require.NoError(t, err)
 			require.Contains(t, string(result), "rank 1")
@@ -181,8 +185,12 @@ func TestReplayWithoutADroppedFieldIsComparedByTheOtherFields(t *testing.T) {
 
 func TestWriteToANilMapNamesTheRemedy(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		type state struct{ Seen map[int]bool }
-		m := oarlock.NewModel(&state{}, func(s *state, _ oarlock.Entry, n int) (int, error) { s.Seen[n] = true; return n, nil })
+		type state struct{ Seen map[int]map[int]bool }
+		m := oarlock.NewModel(&state{}, func(s *state, _ oarlock.Entry, n int) (int, error) {
+			s.Seen[0] = nil // oarlock has created the outer map.
+			s.Seen[0][n] = true
+			return n, nil
+		})
 		cluster := servertest.Start(t, servertest.Options{
 			Servers: 1, FailuresExpected: true, Machine: func(oarlock.ServerID) oarlock.StateMachine { return m.New() },
 		})

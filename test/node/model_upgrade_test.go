@@ -89,7 +89,7 @@ func TestSuiteReportsAProblemWithoutFailing(t *testing.T) {
 	report, err := smtest.Check(m.New, smtest.Options{Examples: [][]byte{{1}}, SnapshotsUnchecked: true, SnapshotsVary: true})
 	require.NoError(t, err)
 	require.NoError(t, report.Err())
-	require.Regexp(t, "result: .*endpoint .* omits the field Port", report.Unchecked)
+	require.Regexp(t, "result cannot be encoded: .*endpoint .* omits the field Port", report.Unchecked)
 }
 
 func TestSuiteListsCommandsWhoseNewFieldIsAlwaysSet(t *testing.T) {

@@ -291,11 +291,11 @@ var (
 	releaseWithMap = oarlock.NewModel(&beforeMove{map[int]bool{}}, func(s *beforeMove, _ oarlock.Entry, key int) (int, error) {
 		s.Old[key] = true
 		return len(s.Old), nil
-	}).Strict()
-	releaseThatMoves   = oarlock.NewModel(&duringMove{Old: map[int]bool{}}, addToMap).Strict().Version(2, moveRecords(4), addToTable)
-	releaseThatEnds    = oarlock.NewModel(&duringMove{Old: map[int]bool{}}, addToMap).Strict().Version(2, moveRecords(4), addToTable).Version(3, moveRecords(10), nil)
-	releaseThatDrops   = oarlock.NewModel(&afterMove{}, addAfterMove).Strict().Version(2, nil, nil).Version(3, nil, nil)
-	releaseThatRefuses = oarlock.NewModel(&afterMove{}, addAfterMove).Strict().Since(3)
+	}).NotAtomic()
+	releaseThatMoves   = oarlock.NewModel(&duringMove{Old: map[int]bool{}}, addToMap).NotAtomic().Version(2, moveRecords(4), addToTable)
+	releaseThatEnds    = oarlock.NewModel(&duringMove{Old: map[int]bool{}}, addToMap).NotAtomic().Version(2, moveRecords(4), addToTable).Version(3, moveRecords(10), nil)
+	releaseThatDrops   = oarlock.NewModel(&afterMove{}, addAfterMove).NotAtomic().Version(2, nil, nil).Version(3, nil, nil)
+	releaseThatRefuses = oarlock.NewModel(&afterMove{}, addAfterMove).NotAtomic().Since(3)
 )
 
 // deploy restarts all servers with a program, and waits until its version and its schema are active.

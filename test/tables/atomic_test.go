@@ -38,7 +38,7 @@ func TestAtomicAddsOneSchemaItemAndNothingElse(t *testing.T) {
 }
 
 func TestMachineWithoutAServerIsAtomicIfItsModelIs(t *testing.T) {
-	for declared, want := range map[trait]int{plainProgram: 1, atomicProgram: 0} {
+	for declared, want := range map[trait]int{plainProgram: 1, defaultProgram: 0, atomicProgram: 0} {
 		m := newMachine[tally](declared)
 		require.Error(t, m.refuse(errRefused, func(s *tally) { s.Count++ }))
 		require.NoError(t, m.read(func(s *tally) { require.Equal(t, want, s.Count) }))
@@ -67,14 +67,6 @@ func (s *selfEncoding) UnmarshalText(text []byte) (err error) {
 }
 
 func TestAtomicRefusesAStateThatACopyCannotUndo(t *testing.T) {
-	type with[T any] struct{ Field T }
-	for _, declare := range []func(){
-		func() { oarlock.ModelOf(&with[map[int]int]{}).Atomic() },
-		func() { oarlock.ModelOf(&with[big.Int]{}).Atomic() },
-		func() { oarlock.ModelOf(&with[[1]with[[]byte]]{}).Atomic() },
-	} {
-		require.Contains(t, panicOf(declare), ".Field contains a map, a slice or a pointer, whose changes cannot be undone; use a table")
-	}
 	require.Contains(t, panicOf(func() { oarlock.ModelOf(map[int]int{}).Atomic() }), "use a struct with a table")
 	require.Contains(t, panicOf(func() { oarlock.ModelOf(&selfEncoding{}).Atomic() }), "has its own encoding")
 	require.Contains(t, panicOf(func() { oarlock.ModelOf(&time.Time{}).Atomic() }), "has its own encoding")
@@ -90,7 +82,6 @@ func TestAtomicRefusesAStateThatACopyCannotUndo(t *testing.T) {
 	require.Contains(t, panicOf(func() { used.Atomic() }), "already in use")
 }
 
-// Atomic would refuse the second program, which can still follow the first.
 func TestActiveItemAlsoUndoesAProgramWithMapsAndBigNumbers(t *testing.T) {
 	type first struct{ Inner struct{ Total selfEncoding } }
 	type second struct {

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -45,7 +46,7 @@ var (
 			delete(s.Old, step.Key)
 		}
 		return true, nil
-	})
+	}).NotAtomic()
 	dropper = oarlock.NewModel(&withoutMap{}, func(s *withoutMap, _ oarlock.Entry, step moveStep) (bool, error) {
 		if step.Action == "put" {
 			s.Rows.Put(step.Key, true)
@@ -145,7 +146,7 @@ func (m *move) restart(ids, crashed []raft.ServerID) {
 func (m *move) isMapActive() bool {
 	status, err := m.leader().Upgrade(m.t.Context(), raft.DefaultGroup, server.UpgradeShow)
 	require.NoError(m.t, err)
-	isActive := status.SchemaItems > len(dropper.New().(modelMachine).Schema())
+	isActive := slices.ContainsFunc(status.PendingItems, func(c server.UpgradeChange) bool { return strings.HasPrefix(c.Item, "state.Old ") })
 	require.Equal(m.t, isActive, len(status.Blockers) > 0)
 	return isActive
 }

@@ -19,7 +19,7 @@ func apply(b *bank, _ oarlock.Entry, c command) (int64, error) {
 	return b.Balance, nil
 }
 
-var model = oarlock.NewModel(&bank{}, apply).Named("bank").Strict()
+var model = oarlock.NewModel(&bank{}, apply).Named("bank")
 
 func main() {
 	model.Query = func(b *bank, _ []byte) ([]byte, error) { return fmt.Appendf(nil, "balance %d", b.Balance), nil }

@@ -47,7 +47,7 @@ func applyV2(b *bank, _ oarlock.Entry, c command) (int64, error) {
 	return b.Balance, nil
 }
 
-var model = oarlock.NewModel(&bank{}, applyV1).Named("bank").Strict().
+var model = oarlock.NewModel(&bank{}, applyV1).Named("bank").
 	ShowInactiveFields().Version(2, toCents, applyV2)
 
 // deposit works during the rollout too. If the command was not executed, it is safe to send another.

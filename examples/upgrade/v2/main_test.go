@@ -26,7 +26,7 @@ func TestNoDepositFailsDuringTheRollout(t *testing.T) {
 	previous := oarlock.NewModel(&oldBank{}, func(b *oldBank, _ oarlock.Entry, c oldCommand) (int64, error) {
 		b.Balance += c.Deposit
 		return b.Balance, nil
-	}).Named("bank").Strict()
+	}).Named("bank")
 	model.Query = func(b *bank, _ []byte) ([]byte, error) { return fmt.Append(nil, *b), nil }
 	synctest.Test(t, func(t *testing.T) {
 		var upgraded atomic.Uint64

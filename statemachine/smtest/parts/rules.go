@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
@@ -18,10 +19,11 @@ func Versions(machine statemachine.StateMachine) (lowest, highest uint64, declar
 	return lowest, highest, true
 }
 
-// Schema returns the sorted schema of a state machine, or nil if it has none.
+// Schema returns the sorted schema that a state machine has in a group that is not strict, or nil if it has none.
 func Schema(machine statemachine.StateMachine) []string {
 	if t, ok := machine.(statemachine.Typed); ok {
-		return slices.Compact(slices.Sorted(slices.Values(t.Schema())))
+		plain, _ := wire.SplitSchema(slices.Compact(slices.Sorted(slices.Values(t.Schema()))))
+		return plain
 	}
 	return nil
 }

@@ -54,7 +54,7 @@ func (s *source) model() {
 	} else {
 		s.declareTable()
 	}
-	s.line("m, reads := oarlock.ModelOf(empty), new(Reads)")
+	s.line("m, reads := oarlock.ModelOf(empty).NotAtomic(), new(Reads)")
 	s.declareDroppedNumbers()
 	if s.lossy { // Defer the encoding, because nothing can be declared after it.
 		s.line(`defer oarlock.NewQuery(m, "lossy", func(*state, Shouted) (int, error) { return 0, nil }).Encode("a")`)

@@ -1,0 +1,65 @@
+package apply
+
+import (
+	"sync/atomic"
+
+	"github.com/oarlock/oarlock/raft"
+)
+
+// PanicSurvivor is a layer that undoes a command or timer whose function hits a runtime error (design/transactions.md#panics).
+type PanicSurvivor interface {
+	// TakePanic returns the first such panic since its last call, or nil. It follows each command and each call of Expire.
+	// New calls it too, which tells the layer that its panics are reported.
+	TakePanic() error
+}
+
+// UndonePanics describes the entries of this process run in which a PanicSurvivor has undone a function.
+type UndonePanics struct {
+	Count uint64
+	Last  raft.Index
+	Err   error // the panic in the entry Last, with its stack
+	// LastReplayed is like Last, for the entries that another build may have executed: see SetReplayEnd. It is zero if the
+	// state was replaced since.
+	LastReplayed raft.Index
+}
+
+type panicWatch struct {
+	survivor PanicSurvivor // may be nil
+	found    atomic.Pointer[UndonePanics]
+}
+
+// UndonePanics returns the panics so far. It is safe for concurrent use.
+func (a *Applier) UndonePanics() UndonePanics {
+	if found := a.panics.found.Load(); found != nil {
+		return *found
+	}
+	return UndonePanics{}
+}
+
+// findPanic must follow the execution of the last accepted entry.
+func (a *Applier) findPanic() {
+	if a.panics.survivor == nil {
+		return
+	}
+	if err := a.panics.survivor.TakePanic(); err != nil {
+		a.recordPanic(err)
+	}
+}
+
+func (a *Applier) recordPanic(err error) {
+	found := a.UndonePanics()
+	found.Count, found.Last, found.Err = found.Count+1, a.index, err
+	if a.index <= a.checks.replayEnd {
+		found.LastReplayed = a.index
+	}
+	a.panics.found.Store(&found)
+	a.gaps.Panics = true
+}
+
+// forgetReplayedPanics must follow the replacement of the state.
+func (a *Applier) forgetReplayedPanics() {
+	if found := a.UndonePanics(); found.LastReplayed != 0 {
+		found.LastReplayed = 0
+		a.panics.found.Store(&found)
+	}
+}

@@ -1,0 +1,133 @@
+package edits
+
+import (
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/internal/bubble"
+	"github.com/oarlock/oarlock/internal/slowtest"
+	"github.com/oarlock/oarlock/internal/testcluster"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// The releases of a buggy shop. Each stores a request before it looks at its kind.
+const (
+	panicsAtInvalidOrders = iota
+	panicsAtOrders        // a faulty release: its predecessor completes those
+	refusesInvalidOrders  // the correction of the first
+)
+
+func newBuggyShop() (s shop) {
+	type state = shopState[oarlock.Table[int, string]]
+	release := func(panicsAt string) func() statemachine.StateMachine {
+		m := oarlock.NewModel(&state{}, func(s *state, _ oarlock.Entry, r request) (bool, error) {
+			s.Orders.Put(r.ID, r.Kind)
+			if r.Kind == panicsAt {
+				return r.Kind[len(panicsAt)] == 0, nil
+			}
+			return store(&s.Orders, r)
+		})
+		s.propose = m.Propose
+		s.stock = oarlock.NewQuery(m, "stock", func(s *state, _ bool) (stock, error) { return stock{Orders: maps.Collect(s.Orders.All())}, nil })
+		return m.New
+	}
+	s.releases = [...]func() statemachine.StateMachine{release(invalidOrder), release(order), release("")}
+	return s
+}
+
+// requireOnlyAcknowledged compares every replica with the oracle.
+func (o *tableRollout) requireOnlyAcknowledged() {
+	o.requireWhole()
+	for _, id := range o.IDs() {
+		got, err := o.shop.stock.Ask(o.t.Context(), replicaOf{o.Server(id)}, true)
+		require.NoError(o.t, err)
+		require.Len(o.t, got.Orders, len(o.acknowledged))
+	}
+}
+
+func TestAThousandPanicsStopNothingAndTheirCorrectionRollsOut(t *testing.T) {
+	slowtest.Mark(t)
+	bubble.Test(t, func(t *testing.T) {
+		o := newBuggyShop().start(t, rand.New(rand.NewPCG(testcluster.Seed(t), 0)), 3, nil)
+		o.kinds = []string{order, invalidOrder}
+		checksBefore := o.statusOf(1).Checks.Checks
+		for range 1000 {
+			o.send(invalidOrder)
+			o.sendSome()
+		}
+		o.requireOnlyAcknowledged()
+		require.Less(t, o.statusOf(1).Checks.Checks-checksBefore, uint64(20))
+		alarms := o.takeAlarms()
+		require.Len(t, alarms, 3, "each server logs one stack")
+		require.Regexp(t, `index out of range.*stack=.*panics_test.go`, alarms[0])
+		require.Equal(t, 3, strings.Count(o.problems(), "has hit a bug"))
+
+		o.deploy(refusesInvalidOrders, true, func() {
+			o.sendSome()
+			require.Empty(t, o.awaitChecks())
+		})
+		o.requireOnlyAcknowledged()
+		require.Empty(t, o.problems())
+	})
+}
+
+func TestACheckFollowsAPanicAndADismissalEndsItsReport(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		o := newBuggyShop().start(t, rand.New(rand.NewPCG(1, 1)), 3, nil)
+		o.send(invalidOrder)
+		time.Sleep(time.Second) // Automatic checks take longer.
+		require.Equal(t, o.statusOf(1).Applied, o.statusOf(1).Checks.Index)
+		require.Contains(t, o.problems(), "has hit a bug")
+		o.dismiss()
+		time.Sleep(time.Second)
+		require.Empty(t, o.problems())
+	})
+}
+
+// runFaultyRelease starts a release that panics at acknowledged commands, and then goes back.
+func (o *tableRollout) runFaultyRelease() {
+	o.kinds = []string{order, invalidOrder, gift}
+	o.send(gift)
+	time.Sleep(checkTime)
+	for range 2 {
+		o.sendSome()
+		o.disturb(true)
+	}
+	o.send(order)
+	require.NoError(o.t, o.Settle(o.t.Context()))
+	o.restartAll(panicsAtOrders, true) // The last order has neither a stored hash nor a peer with the previous build.
+	require.Contains(o.t, o.awaitChecks(), "start the previous program")
+	for _, id := range o.IDs() {
+		if o.oneIn(2) { // A snapshot must not make the loss final.
+			o.t.Log(o.Server(id).TakeSnapshot(o.t.Context(), raft.DefaultGroup))
+		}
+	}
+	if o.oneIn(2) {
+		o.restartAll(panicsAtOrders, o.oneIn(2))
+		require.Contains(o.t, o.awaitChecks(), "start the previous program", "a restart has ended the doubt")
+	}
+	o.restartAll(panicsAtInvalidOrders, o.oneIn(2))
+	o.requireOnlyAcknowledged()
+}
+
+func TestAReleaseThatPanicsAtAnAcknowledgedCommandErasesNothing(t *testing.T) {
+	seed, count := testcluster.Seed(t), *tableRollouts
+	if testing.Short() {
+		count = 2
+	}
+	for i := range count {
+		t.Run(fmt.Sprint(i), func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
+				newBuggyShop().start(t, rand.New(rand.NewPCG(seed, uint64(i))), []int{3, 1}[i%2], nil).runFaultyRelease()
+			})
+		})
+	}
+}
