@@ -97,8 +97,8 @@ func (p *panicCheck) dismiss(index raft.Index) {
 // isInDoubt reports whether the comparison with the previous build has ended without covering a panic in the replay. That
 // build may have completed and acknowledged the command.
 func (p *panicCheck) isInDoubt() bool {
-	replay := &p.r.replay
-	return replay.peers.stage == peersMissing && p.r.applier.UndonePanics().LastReplayed > replay.agreed
+	r := p.r
+	return r.replay.peers.stage == peersMissing && r.applier.UndonePanics().LastReplayed > r.replay.agreed
 }
 
 // problem returns why a rollout must stop, or nil.

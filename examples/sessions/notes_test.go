@@ -176,7 +176,6 @@ func TestPagesReturnMoreThanOneResultCanHold(t *testing.T) {
 	require.Equal(t, want, sizes())
 
 	_, err = takeNotes.Propose(ctx, node, struct{}{})
-	require.ErrorIs(t, err, oarlock.ErrResultTooLarge)
-	require.False(t, oarlock.NotApplied(err))
-	require.Empty(t, sizes(), "an atomic command stays executed")
+	require.ErrorAs(t, err, new(*oarlock.Refused))
+	require.Equal(t, want, sizes(), "the command is undone")
 }
