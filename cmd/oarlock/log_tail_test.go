@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bufio"
 	"encoding/json"
 	"fmt"
 	"os/exec"
@@ -10,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/feed"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
@@ -88,4 +90,20 @@ func TestTailAndWatchReportAnOutageAndContinue(t *testing.T) {
 	c.kvIn("", "put", "k", "afterwards").succeeds(t)
 	await("afterwards", "afterwards")
 	await("the feed continues", "a server answers again")
+}
+
+func TestTailShowsWhichCommandsWereRefused(t *testing.T) {
+	for asJSON, want := range map[bool]string{
+		false: `^0 +0 +command .*\n0 +0 +refused .*\n0 +0 +undone .*\n$`,
+		true:  `"command":"eA=="}\n.*"refused":true}\n.*"refused":true,"undone":true}\n$`,
+	} {
+		var out strings.Builder
+		tail := tailer{asJSON: asJSON, out: bufio.NewWriter(&out)}
+		for _, item := range []feed.Item{{}, {Refused: true}, {Refused: true, Undone: true}} {
+			item.Kind, item.Command = feed.KindCommand, []byte("x")
+			require.NoError(t, tail.print(&item))
+		}
+		require.NoError(t, tail.out.Flush())
+		require.Regexp(t, want, out.String())
+	}
 }

@@ -86,7 +86,8 @@ func (m *ledgerMachine) Query([]byte) ([]byte, error) { return nil, nil }
 func (m *ledgerMachine) Snapshot() (statemachine.Snapshot, error) {
 	return statemachine.Encoded(nil), nil
 }
-func (m *ledgerMachine) Restore(io.Reader) error { return nil }
+func (m *ledgerMachine) Restore(io.Reader) error  { return nil }
+func (*ledgerMachine) AllowsEmptySnapshots() bool { return true }
 
 // write proposes a command of the given size. The times of a write during which the clock was set back are left out.
 func (w *timeWorld) write(propose func(context.Context, []byte) ([]byte, error), size int) error {

@@ -134,6 +134,11 @@ func (m slowMachine) Snapshot() (statemachine.Snapshot, error) {
 	return slowSnapshot{snapshot, m}, nil
 }
 
+func (m slowMachine) AllowsEmptySnapshots() bool {
+	declared, ok := m.inner.(statemachine.EmptySnapshots)
+	return ok && declared.AllowsEmptySnapshots()
+}
+
 func (m slowMachine) Restore(snapshot io.Reader) error {
 	m.delay(restoreCalls)
 	return m.inner.Restore(snapshot)

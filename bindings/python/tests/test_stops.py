@@ -19,6 +19,8 @@ def options(server=1, servers=1):
     return oarlock.NodeOptions(f"data/{server}", "stops", members=members)
 
 class Fragile(oarlock.StateMachine):
+    allows_empty_snapshots = True
+
     def apply(self, entry):
         if entry.command:
             raise OSError(bytes(entry.command).decode())
