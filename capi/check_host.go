@@ -232,6 +232,8 @@ func (h *checkHost) markedTopics() *statemachine.Topics { return h.push.markedTo
 
 func (h *checkHost) followLevel(level uint64) { h.push.followLevel(level) }
 
+func (h *checkHost) limitResults(bytes int) { h.push.limitResults(bytes) }
+
 func (h *checkHost) load() (index uint64, records []statemachine.Record, err error) {
 	err = h.callHost("load", func() (err error) { index, records, err = h.push.load(); return err })
 	return index, records, err

@@ -32,6 +32,7 @@ type pullHost struct {
 	admitted    typed.Shapes // commands with these shapes need no ADMIT item; used only by work that never overlaps
 	level       atomic.Uint64
 	refusals    refusalFlags
+	resultLimit atomic.Uint64
 
 	firstItem  sync.Once
 	awaitFirst func() error // waits for the snapshot that prepareWithoutWaiting queued; nil if there is none
@@ -167,6 +168,7 @@ func (p *pullHost) newItem(kind C.uint32_t) *C.struct_oar_work_item {
 	item := new(C.struct_oar_work_item)
 	item.work.kind, item.work.group = kind, p.group
 	item.work.level = C.uint32_t(p.level.Load())
+	item.work.result_bytes_max = C.uint64_t(p.resultLimit.Load())
 	return item
 }
 
@@ -338,6 +340,8 @@ func (p *pullHost) sync(index uint64) error {
 func (p *pullHost) markedTopics() *statemachine.Topics { return &p.topics }
 
 func (p *pullHost) followLevel(level uint64) { p.level.Store(level) }
+
+func (p *pullHost) limitResults(bytes int) { p.resultLimit.Store(uint64(bytes)) }
 
 func (p *pullHost) setVersion(active uint64) error {
 	item := p.newItem(C.OAR_WORK_SET_VERSION)

@@ -215,6 +215,9 @@ func (p *pushHost) markedTopics() *statemachine.Topics { return &p.topics }
 // followLevel does nothing, because callbacks get the level only with entries and schemas.
 func (p *pushHost) followLevel(uint64) {}
 
+// limitResults does nothing, because only work items carry the limit.
+func (p *pushHost) limitResults(int) {}
+
 func (p *pushHost) setVersion(active uint64) error {
 	var text *C.char
 	return takeCallbackError(C.oar_machine_set_version(p.m, C.uint64_t(active), &text), text)

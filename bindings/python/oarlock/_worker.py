@@ -402,6 +402,8 @@ class Worker(threading.Thread):
 
     def _apply(self, work: _abi.Work) -> bytes:
         machine, entries = self._machines[work.group], decode_entries(work)
+        if work.result_bytes_max and isinstance(machine, Layer):
+            machine._limit_results(work.result_bytes_max)
         if work.flags & _abi.APPLY_PARTIAL:
             if applies_singly(machine):
                 executed = apply_partially(machine, entries)

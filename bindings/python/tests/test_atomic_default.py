@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import datetime
 import enum
 import logging
+import random
 from decimal import Decimal
 from typing import Any, NamedTuple, Optional, Union
 
 import pytest
+from conftest import SEED, TIMEOUT
 from one_replica import OneReplica, announce, start
 
 import oarlock
@@ -141,3 +144,22 @@ def test_a_large_result_stays_below_level_3_and_in_a_class_that_is_not_atomic(ru
     client.replica._limit_results(LIMIT)
     with client.connect() as served:
         assert len(served.add(1, size=LIMIT)) == LIMIT and served.show() == (1, {1: 1})
+
+
+@pytest.mark.seeded
+def test_a_server_has_the_state_of_only_the_commands_that_have_succeeded(make_config: Any) -> None:
+    rng, kind, config = random.Random(SEED), ledger(), make_config(kind="segments", **{"limits.result_bytes_max": LIMIT})
+    reference, largest = OneReplica(kind, "level 3"), LIMIT - 5  # An answer has so many bytes beside its value.
+    for _ in range(2):
+        with oarlock.serve(kind, config, 1, timeout=TIMEOUT) as served, reference.connect() as expected:
+            calls = [(ending, size) for ending in ("returns", "raises", "has no type") for size in (0, largest, largest + 1, 9 * LIMIT)]
+            for ending, size in rng.sample(calls, len(calls)):
+                key, is_large = rng.randrange(4), size > largest or (size and ending == "raises")
+                refusal = contextlib.nullcontext() if ending == "returns" else pytest.raises((LookupError, TypeError))
+                if is_large and ending != "has no type":
+                    refusal = pytest.raises(ValueError, match=rf"was undone, .* more than {LIMIT} bytes \(limits.result_bytes_max\)")
+                with refusal:
+                    served.add(key, ending, size)
+                    expected.add(key)
+                assert served.show() == expected.show()
+            assert oarlock.node_of(served).server.status()["groups"][0]["upgrade"]["atomic"] == "on"
