@@ -93,7 +93,7 @@ func wantedRules(active wire.Rules, programs []memberProgram) (wantedVersion uin
 }
 
 // waitingChanges returns the items that a member has but that are not active, and the active items that a member lacks. The
-// switch of atomic commands comes first, so that a shortened list has it. The positions of a Go command's fields only repeat
+// switch of atomic commands comes first, so that a shortened list has it. The positions and names of fields mostly repeat
 // those fields, so they are left out unless nothing else waits.
 func waitingChanges(active wire.Rules, programs []memberProgram) []UpgradeChange {
 	var atomic, positions, others []UpgradeChange
@@ -102,7 +102,7 @@ func waitingChanges(active wire.Rules, programs []memberProgram) []UpgradeChange
 		switch path, _, _ := strings.Cut(item, " "); {
 		case wire.IsAtomicItem(item):
 			atomic = append(atomic, change)
-		case strings.Contains(path, ".#"): // as in "command:login.#6 Agent"
+		case strings.Contains(path, ".#"), wire.IsNameItem(item): // as in "command:login.#6 Agent"
 			positions = append(positions, change)
 		default:
 			others = append(others, change)
@@ -168,7 +168,7 @@ func upgradeBlockers(active wire.Rules, programs []memberProgram) (blockers []Up
 // removalBlockers returns the members that may need the previous program to rebuild their rows, if next removes a schema
 // item. After the removal, that program could no longer run (design/upgrades.md#the-way-back).
 func removalBlockers(active, next wire.Rules, programs []memberProgram) (blockers []UpgradeBlocker) {
-	isRemoved := func(item string) bool { return !hasItem(next.Schema, item) }
+	isRemoved := func(item string) bool { return !hasItem(next.Schema, item) && !wire.IsNameItem(item) }
 	for _, p := range programs {
 		if p.report != nil && p.report.Doubted && slices.ContainsFunc(active.Schema, isRemoved) {
 			reason := "its replay differs from the previous program's or is not confirmed, so it may lack rows: if this lasts, start the " +

@@ -46,6 +46,7 @@ type admitJob struct {
 	buffer   []byte
 	commands []wire.Command
 	refusals []error
+	peers    [][]string // see apply.PeerWatcher
 }
 
 // Lane implements job.
@@ -53,6 +54,7 @@ func (j *admitJob) Lane() laneID { return queueApply }
 
 // Step implements job.
 func (j *admitJob) Step() (done bool) {
+	j.applier.SetPeerSchemas(j.peers)
 	j.err = j.applier.Admit(j.commands, j.refusals)
 	return true
 }
@@ -168,6 +170,7 @@ func (a *admission) startJob(now time.Duration) {
 		}
 	}
 	j.refusals = append(j.refusals[:0], make([]error, len(j.commands))...)
+	j.peers = r.upgrades.appendPeerSchemas(j.peers[:0])
 	a.job, a.probeAt = j, now+r.group.ElectionTimeoutMin
 	r.addJob(j)
 }

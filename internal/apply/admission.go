@@ -18,6 +18,20 @@ type BatchAdmitter interface {
 	AdmitBatch(commands [][]byte, refusals []error)
 }
 
+// PeerWatcher is a layer whose admission depends on the programs of the other members.
+type PeerWatcher interface {
+	// SetPeerSchemas precedes each batch of calls of Admit. It passes the schemas that members have reported, except those that
+	// equal the program's. The outer slice is valid only during the call.
+	SetPeerSchemas(schemas [][]string)
+}
+
+// SetPeerSchemas forwards to a state machine that is a PeerWatcher.
+func (a *Applier) SetPeerSchemas(schemas [][]string) {
+	if watcher, ok := a.machine.(PeerWatcher); ok {
+		watcher.SetPeerSchemas(schemas)
+	}
+}
+
 // admitterOf returns the admission check of a state machine, or nil if it has none.
 func admitterOf(m statemachine.StateMachine) BatchAdmitter {
 	if b, ok := m.(BatchAdmitter); ok {

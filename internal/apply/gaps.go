@@ -46,10 +46,10 @@ func (a *Applier) takesInitialValues(from, to wire.Rules) bool {
 	return from.Schema != nil && firstMissing(to.Schema, from.Schema) != ""
 }
 
-// firstMissing returns the first of the items that a sorted schema lacks, or "".
+// firstMissing returns the first of the items that a sorted schema lacks, or "". It ignores names, so a rename is free.
 func firstMissing(items, schema []string) string {
 	for _, item := range items {
-		if _, has := slices.BinarySearch(schema, item); !has {
+		if _, has := slices.BinarySearch(schema, item); !has && !wire.IsNameItem(item) {
 			return item
 		}
 	}

@@ -55,7 +55,7 @@ func (a *Applier) rulesOfSnapshot(meta raft.SnapshotMeta) (wire.Rules, error) {
 func (p *Program) checkNotRetired(items []string, active wire.Rules) error {
 	for _, item := range items {
 		_, isActive := slices.BinarySearch(active.Schema, item)
-		if _, has := slices.BinarySearch(p.SchemaUnder(active), item); !has && !isActive {
+		if _, has := slices.BinarySearch(p.SchemaUnder(active), item); !has && !isActive && !wire.IsNameItem(item) {
 			return fmt.Errorf("the history uses %q, which this program no longer has", item)
 		}
 	}

@@ -2,6 +2,8 @@ package compat
 
 import (
 	"fmt"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -109,6 +111,7 @@ func continueCustoms(t *testing.T, dir string, with settings, calls []sessionCal
 	r.Stored = encodedCustoms(s)
 	require.NoError(t, s.Close())
 	r.Schema, r.Hash = itemsBelowLevel3(machine), machine.(statemachine.Hasher).StateHash()
+	r.Schema = slices.DeleteFunc(r.Schema, func(item string) bool { return strings.HasPrefix(item, "name:") }) // 0.10.0 has none.
 	s = startHarbor(t, dir, with, customsModel.New())
 	for n := int32(12); n < 15; n++ {
 		result, err := s.Propose(s.ctx, declare.Encode(form(n)))

@@ -153,6 +153,7 @@ func (r *wireReader) delimited() (wireReader, error) {
 
 // wireMessage merges records into m. If m is nil, it only checks them.
 func (d *decoder) wireMessage(r *wireReader, n *node, m protoreflect.Message, group protoreflect.FieldNumber) error {
+	unread := *r
 	err := r.records(group, func(number protoreflect.FieldNumber, wire wireType) error {
 		f := n.byNumber[number]
 		if f == nil || !f.active {
@@ -175,6 +176,9 @@ func (d *decoder) wireMessage(r *wireReader, n *node, m protoreflect.Message, gr
 		}
 		return err
 	})
+	if err == nil && d.disputes != nil && len(d.disputes.names) > 0 {
+		err = d.disputes.checkMask(unread, n, group)
+	}
 	if err != nil && d.failedAt == "" {
 		return d.named(fmt.Errorf("%s: %w", n.place(), err))
 	}
@@ -223,7 +227,7 @@ func (d *decoder) wireField(r *wireReader, p *protoField, wire wireType, m proto
 		}
 		return d.innerMessage(r, p, wire, inner)
 	}
-	v, err := r.scalar(p.kind, wire, m != nil)
+	v, err := d.wireScalar(r, p, wire, m != nil)
 	if err == nil && m != nil {
 		m.Set(p.descriptor, v)
 	}
@@ -260,22 +264,22 @@ func (d *decoder) wireElements(r *wireReader, p *protoField, wire wireType, list
 	case wire == lengthWire && isNumeric(p.kind):
 		packed, err := r.delimited()
 		for err == nil && len(packed.data) > 0 {
-			err = d.wireElement(&packed, p.kind, valueKinds[p.kind].wire, list)
+			err = d.wireElement(&packed, p, valueKinds[p.kind].wire, list)
 		}
 		return err
 	}
-	return d.wireElement(r, p.kind, wire, list)
+	return d.wireElement(r, p, wire, list)
 }
 
-func (d *decoder) wireElement(r *wireReader, kind protoreflect.Kind, wire wireType, list protoreflect.List) error {
-	v, err := r.scalar(kind, wire, list != nil)
+func (d *decoder) wireElement(r *wireReader, p *protoField, wire wireType, list protoreflect.List) error {
+	v, err := d.wireScalar(r, p, wire, list != nil)
 	if err != nil {
 		return err
 	}
 	if list != nil {
 		list.Append(v)
 	}
-	return d.spend(valueKinds[kind].typ)
+	return d.spend(valueKinds[p.kind].typ)
 }
 
 // wireEntry reads one entry of a map into m, which may be nil.
@@ -312,7 +316,7 @@ func (d *decoder) wireEntry(r *wireReader, p *protoField, wire wireType, m proto
 		case p.message != nil:
 			err = d.innerMessage(&entry, p, wire, inner)
 		default:
-			value, err = entry.scalar(p.kind, wire, m != nil)
+			value, err = d.wireScalar(&entry, p, wire, m != nil)
 		}
 		return err
 	})

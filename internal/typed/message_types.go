@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"math"
 	"reflect"
 	"slices"
 	"strconv"
@@ -86,6 +87,7 @@ type protoField struct {
 	kind, keyKind protoreflect.Kind // of a value, and of a map's key
 	oneof         protoreflect.Name // empty unless the field is in a declared oneof
 	message       *node             // nil unless the values are messages
+	values        *enumValues       // nil unless the values are enums that have name items
 }
 
 func newProtoField(d protoreflect.FieldDescriptor) *protoField {
@@ -168,6 +170,7 @@ func (r *tree) buildMessage(m protoreflect.Message, path string) (n *node, recur
 		r.messages.pathless[name] = n
 	} else {
 		r.messages.byPath[path], r.ancestors = n, append(r.ancestors, n)
+		r.listedMessages = append(r.listedMessages, n)
 		defer func() { r.ancestors = r.ancestors[:len(r.ancestors)-1] }()
 	}
 	for i := range n.descriptor.Fields().Len() {
@@ -205,7 +208,7 @@ func (r *tree) buildMessageField(parent *node, f *field, m protoreflect.Message)
 		p.message, recursion = r.buildMessage(p.newMessageIn(m), p.valuePath(path))
 		f.node = p.message
 	} else {
-		f.node = scalarNode(p.kind, p.valuePath(path))
+		f.node, p.values = scalarNode(p.kind, p.valuePath(path)), r.messages.newEnumValues(p, path)
 	}
 	f.description = valueKinds[p.kind].name + recursion
 	switch p.shape {
@@ -258,41 +261,53 @@ func (m messageNodes) addDescribedField(n *node, name string, active activeItems
 	}
 }
 
-// droppedNumbers declares fields that a message no longer has.
+// droppedNumbers declares fields that a message no longer has, or values that an enum no longer has.
 type droppedNumbers struct {
-	message reflect.Type // the struct, whose descriptor may not exist yet at the declaration
+	owner   reflect.Type // see generatedType
 	numbers []int
 }
 
-// DeclareDropped lets the program run under a schema that still has the given numbers of a message, at any path.
-func (c *Codec) DeclareDropped(message protoreflect.ProtoMessage, numbers []int) error {
-	t := reflect.TypeOf(message)
-	if t == nil || t.Kind() != reflect.Pointer || !isGenerated(t.Elem()) {
-		return fmt.Errorf("got a %T; pass a pointer to a message that protoc-gen-go has generated", message)
+// DeclareDropped lets the program run under a schema that still has the given numbers of a message or an enum, at any path.
+func (c *Codec) DeclareDropped(owner any, numbers []int) error {
+	t, err := generatedType(owner)
+	if err != nil {
+		return err
 	}
-	if len(numbers) == 0 || slices.Min(numbers) < 1 || slices.Max(numbers) > numberMax {
-		return errors.New("pass the numbers of the removed fields, as the .proto file had them")
+	lowest, highest := 1, numberMax
+	if t.Kind() != reflect.Struct {
+		lowest, highest = math.MinInt32, math.MaxInt32
 	}
-	c.dropped = append(c.dropped, droppedNumbers{t.Elem(), slices.Clone(numbers)})
+	if len(numbers) == 0 || slices.Min(numbers) < lowest || slices.Max(numbers) > highest {
+		return errors.New("pass the numbers of the removed fields or values, as the .proto file had them")
+	}
+	c.dropped = append(c.dropped, droppedNumbers{t, slices.Clone(numbers)})
 	return nil
 }
 
 func (c *Codec) checkDropped() error {
 	for _, d := range c.dropped {
 		for _, number := range d.numbers {
-			if f := emptyMessage(d.message).Descriptor().Fields().ByNumber(protoreflect.FieldNumber(number)); f != nil {
-				return fmt.Errorf("the number %d of %s is declared as dropped, but the field %s has it; "+
-					"remove that field, or give it a new number", number, d.message, f.Name())
+			var holder protoreflect.Descriptor
+			kind := "field"
+			switch owner := descriptorOf(d.owner).(type) {
+			case protoreflect.MessageDescriptor:
+				holder = owner.Fields().ByNumber(protoreflect.FieldNumber(number))
+			case protoreflect.EnumDescriptor:
+				holder, kind = owner.Values().ByNumber(protoreflect.EnumNumber(number)), "value"
+			}
+			if holder != nil {
+				return fmt.Errorf("the number %d of %s is declared as dropped, but the %s %s has it; "+
+					"remove that %[3]s, or give it a new number", number, d.owner, kind, holder.Name())
 			}
 		}
 	}
 	return nil
 }
 
-// droppedIn returns the names of the fields that a message drops.
-func (m messageNodes) droppedIn(message protoreflect.FullName) (names []string) {
+// droppedIn returns the numbers that a message or an enum drops. For a message, they are the names of its fields in the schema.
+func (m messageNodes) droppedIn(owner protoreflect.FullName) (names []string) {
 	for _, d := range m.dropped {
-		if emptyMessage(d.message).Descriptor().FullName() == message {
+		if descriptorOf(d.owner).FullName() == owner {
 			for _, number := range d.numbers {
 				names = append(names, strconv.Itoa(number))
 			}

@@ -130,6 +130,7 @@ func (r *tree) buildTables(n *node) {
 		f.node, f.description = rows.root, "table["+keyDescription+"]"+rowDescription
 		rows.items = append(rows.items, path+" "+f.description)
 		r.items, r.tableItems = append(r.items, rows.items...), append(r.tableItems, rows.items...)
+		r.listedMessages = append(r.listedMessages, rows.listedMessages...)
 	}
 }
 

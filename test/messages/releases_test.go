@@ -63,7 +63,7 @@ func damaged[M proto.Message](t *testing.T, r *rand.Rand) []byte {
 func TestProgramsWithAndWithoutNumbersExecuteTheSameCommands(t *testing.T) {
 	r := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
 	wide, narrow, tree, stump := newEcho[*pb.Card](), newEcho[*pb.NarrowCard](dropCardFields), newEcho[*pb.Tree](), newStump()
-	require.Subset(t, wide.Schema(), narrow.Schema()) // Names, packing, syntax and API are in no item.
+	require.Subset(t, wide.Schema(), withoutNames(narrow.Schema())) // Packing, syntax and API are in no item.
 	require.NoError(t, stump.activate(tree.Schema()))
 	for _, addsFields := range []bool{true, false} {
 		if addsFields {

@@ -20,6 +20,7 @@ type modelMachine interface {
 	statemachine.Hasher
 	statemachine.Inspector
 	statemachine.Admitter
+	SetPeerSchemas(schemas [][]string)
 	TableHashes() map[string]uint64
 	Refusal(result []byte) (string, error)
 }
