@@ -55,6 +55,9 @@ func (s *State) keepsNilMaps() bool { return s.level < level3 }
 // losesFieldsOfResults reports whether a command succeeds although an encoding method has dropped a part of its result.
 func (s *State) losesFieldsOfResults() bool { return s.level < level3 }
 
+// keepsEarlyWrites reports whether a command sees what earlier ones wrote to an inactive field of the outermost struct.
+func (s *State) keepsEarlyWrites() bool { return s.level < level3 }
+
 // Below level 1.
 
 // decodesAsTheLibrary reports whether commands and snapshots may have numbers out of range, unknown fields, trailing bytes

@@ -46,6 +46,8 @@ func (o *rollout) checkInactiveFields(next int) map[raft.ServerID]string {
 		} else if copied { // Without a copy, the written value is the initial one, or compare fails.
 			require.True(o.t, noted, "violation: server %d does not report the write to %s", id, added.stored)
 			written[id] = added.stored
+		} else if o.hasNote(id, discardedNote, added.stored) { // A field of the outermost struct is reset after each command.
+			written[id] = added.stored
 		}
 	}
 	o.compare()
