@@ -169,28 +169,20 @@ func TestRestoredStateStartsOnlyWithItsApplication(t *testing.T) {
 	}
 }
 
-func TestProgramWithoutANameOpensARestoredStoreOnlyBeforeTheNamedOneHasRun(t *testing.T) {
+func TestProgramWithoutANameDoesNotOpenANamedApplicationsRestoredStore(t *testing.T) {
 	taken, _ := makeBackup(t, true)
-	for _, first := range []string{"", "oarlock kv"} {
-		c := newTestConfig(t, 1)
-		_, err := c.Restore(1, bytes.NewReader(taken), RestoreOptions{})
-		require.NoError(t, err)
-		s, err := c.OpenServer(1, otherApplication{kv.New(), first, "1"}, nil)
-		require.NoError(t, err)
-		require.Eventually(t, func() bool {
-			answer, err := s.Query(t.Context(), raft.DefaultGroup, kv.Get([]byte("oar")))
-			record, _ := node.RecordedApplication(datadir.Dir(c.DataDir(c.Members[0])), raft.DefaultGroup)
-			return err == nil && bytes.Contains(answer, []byte("new")) && record != nil && record.Name == first && !record.FromBackup
-		}, time.Minute, 10*time.Millisecond)
-		require.NoError(t, s.Close())
-		s, err = c.OpenServer(1, otherApplication{Machine: kv.New()}, nil)
-		if first != "" {
-			require.ErrorContains(t, err, "this program is an application without a name")
-			continue
-		}
-		require.NoError(t, err)
-		require.NoError(t, s.Close())
-	}
+	c := newTestConfig(t, 1)
+	_, err := c.Restore(1, bytes.NewReader(taken), RestoreOptions{})
+	require.NoError(t, err)
+	_, err = c.OpenServer(1, otherApplication{kv.New(), "", "1"}, nil)
+	require.ErrorContains(t, err, "this program is an application without a name")
+	s, err := c.OpenServer(1, kv.New(), nil)
+	require.NoError(t, err)
+	require.Eventually(t, func() bool {
+		answer, err := s.Query(t.Context(), raft.DefaultGroup, kv.Get([]byte("oar")))
+		return err == nil && bytes.Contains(answer, []byte("new"))
+	}, time.Minute, 10*time.Millisecond)
+	require.NoError(t, s.Close())
 }
 
 func TestRestoreNeverDeletesExistingFiles(t *testing.T) {

@@ -31,9 +31,6 @@ func (s *shared) loadIdentity(g *GroupOptions, now time.Duration) (state identit
 	if err := state.program.Check(record); err != nil {
 		return state, err
 	}
-	if record != nil && !state.program.Accepts(record.Name) {
-		record = nil // ignore a different name that came from a backup; see Record.FromBackup
-	}
 	state.setRecord(record)
 	if records, ok := s.options.Snapshots.(persistentlog.Records); ok {
 		switch _, err := records.ReadRecord(g.ID, restore.RecordName); {

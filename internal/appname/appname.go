@@ -63,7 +63,7 @@ func (p Program) Check(r *Record) error {
 	switch {
 	case len(p.Former) > formerNamesMax:
 		return fmt.Errorf("the state machine declares %d former names, but the maximum is %d", len(p.Former), formerNamesMax)
-	case r == nil, p.Accepts(r.Name), r.FromBackup && p.Name == "":
+	case r == nil, p.Accepts(r.Name):
 		return nil
 	}
 	return fmt.Errorf("the store belongs to %s, but this program is %s; nothing was changed: %s",
@@ -94,9 +94,6 @@ type Record struct {
 	Name string `msgpack:"name"`
 	// Version is the version of the program that ran last. A backup of the stopped server carries it.
 	Version string `msgpack:"version"`
-	// FromBackup is true if the store was restored from a backup and no program has run on it yet. For compatibility with
-	// earlier releases, an unnamed program may open such a store. The store then records the empty name.
-	FromBackup bool `msgpack:"from_backup,omitempty"`
 }
 
 // RecordName is the name of the record that holds a group's application.

@@ -172,7 +172,7 @@ func (w *Writer) restore(from *backup.Reader) error {
 func writeRecords(store persistentlog.Snapshots, from backup.Info) error {
 	group := from.Snapshot.Group
 	if from.Application != "" || from.Unnamed {
-		record := appname.Record{Name: from.Application, Version: from.Version, FromBackup: true}
+		record := appname.Record{Name: from.Application, Version: from.Version}
 		if err := appname.Write(store, group, record); err != nil {
 			return err
 		}
