@@ -8,14 +8,12 @@ import (
 	"io"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/klauspost/compress/zstd"
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
-	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/system/osfile"
 	"github.com/oarlock/oarlock/raft"
@@ -195,7 +193,7 @@ func (k *keeper) takeFull(ctx context.Context, c *catalog) error {
 	received := make(chan struct{})
 	go func() {
 		defer close(received)
-		_, err := k.source.Backup(ctx, to, client.BackupOptions{Notice: k.logWarning})
+		_, err := k.source.Backup(ctx, to, client.BackupOptions{})
 		to.CloseWithError(err)
 	}()
 	full, info, err := k.storeFull(ctx, stream, c.end())
@@ -220,13 +218,6 @@ func (k *keeper) takeFull(ctx context.Context, c *catalog) error {
 		k.Logger.Warn("cannot record the full backup in the cluster", "error", err)
 	}
 	return nil
-}
-
-// logWarning logs a backup's notice, unless it only reports progress.
-func (k *keeper) logWarning(notice string) {
-	if warning, ok := strings.CutPrefix(notice, admin.WarningPrefix); ok {
-		k.Logger.Warn(warning)
-	}
 }
 
 // storeFull compresses a backup into an object, whose name it takes from the beginning of the backup. end is the

@@ -91,13 +91,15 @@ func TestDifferingStateIsCopiedLastAndItsReplacementRenewsTheArchive(t *testing.
 
 		var notices []string
 		backUp := func(from raft.ServerID) raft.ServerID {
-			info, err := c.Backup(ctx, io.Discard, client.BackupOptions{Server: from, Notice: func(m string) { notices = append(notices, m) }})
+			info, err := c.Backup(ctx, io.Discard, client.BackupOptions{Server: from, Partial: true, Notice: func(m string) { notices = append(notices, m) }})
 			require.NoError(t, err)
 			return info.Server
 		}
 		require.NoError(t, cluster.Stop(other))
 		require.Equal(t, leader, backUp(0))
 		require.Empty(t, notices)
+		_, err = c.Backup(ctx, io.Discard, client.BackupOptions{Server: odd})
+		require.ErrorContains(t, err, "its state may be wrong")
 		require.Equal(t, odd, backUp(odd))
 		require.Len(t, notices, 1)
 		require.Contains(t, notices[0], "warning: the backup may hold a wrong state")

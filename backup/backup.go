@@ -50,6 +50,9 @@ type Info struct {
 	// LacksShards is true if the backup holds only the default group of a cluster that has a catalog of shards. The metadata
 	// does not show that, so only a restore sets it, and a SetReader once it has read far enough.
 	LacksShards bool `json:",omitempty" msgpack:",omitempty"`
+	// Doubt says why the group's state may be wrong. The metadata does not show that, so only the call that takes a partial
+	// backup sets it. For a set, look at each part.
+	Doubt string `json:",omitempty" msgpack:",omitempty"`
 }
 
 // Groups describes each group that the backup holds: Parts for a set, and otherwise the backup itself.

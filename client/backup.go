@@ -36,6 +36,9 @@ type BackupOptions struct {
 	AllGroups bool
 	// Partial lets a backup set leave out groups that cannot be backed up, except the first. Info.Missing lists them.
 	// Without it, such a group fails the backup with backup.ErrMissing.
+	//
+	// Partial also accepts a server whose state differs from its peers' or is in doubt, if no other can make the backup.
+	// Info.Doubt then has the reason, and the servers do not record that group's backup as good.
 	Partial bool
 }
 
@@ -69,7 +72,7 @@ func (c *Client) BackupFile(ctx context.Context, path string, o BackupOptions) (
 // RecordBackup reports to the cluster that a backup has been verified and stored durably. Every server then shows
 // info.Taken as the time of the group's last good backup (GroupStatus.LastBackup), also after a restart. Servers ignore
 // the report if they know of a newer backup. BackupFile calls RecordBackup; call it yourself if you store the output of
-// Backup in another way. For a backup set, it reports each group.
+// Backup in another way. For a backup set, it reports each group. It refuses a group with Info.Doubt.
 //
 // The call succeeds if at least one server has stored the report. Servers that were unreachable get it from the others.
 // The call is safe to retry.

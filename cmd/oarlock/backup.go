@@ -61,7 +61,8 @@ func newBackup() *cobra.Command {
 			"The servers show the time of the last backup that was written to a file. A backup to standard output counts\n" +
 			"only with --record, because the command cannot know whether the output was stored.\n\n" +
 			"If the cluster has several groups, FILE holds all of them, each as of its own moment. A group that cannot be\n" +
-			"backed up fails the command, unless you pass --partial.\n\n" +
+			"backed up fails the command, unless you pass --partial. So does a state that differs or is in doubt.\n" +
+			"With --partial, such a state is written, but does not count as the last good backup.\n\n" +
 			"A backup contains all of the cluster's data, unencrypted. Encrypt it with a tool of your choice:\n" +
 			"  oarlock backup CONFIG - | age -r RECIPIENT >FILE\n\n" +
 			"With --info and --check, FILE can also be an archive: a directory or s3://BUCKET/PREFIX. Each of its\n" +
@@ -85,7 +86,7 @@ func newBackup() *cobra.Command {
 	c.Flags().BoolVar(&f.info, "info", false, "describe an existing FILE, without verifying all of it")
 	c.Flags().StringVar(&f.archive, "from-archive", "", "write FILE from this `ARCHIVE` instead of from a cluster")
 	c.Flags().StringVar(&f.until, "until", "", "read the state as of this log index or time (default: the newest)")
-	c.Flags().BoolVar(&f.partial, "partial", false, "leave out groups that cannot be backed up, instead of failing")
+	c.Flags().BoolVar(&f.partial, "partial", false, "leave out groups that cannot be backed up, and accept a state that may be wrong")
 	c.Flags().BoolVar(&f.json, "json", false, "describe the backup or archive as JSON")
 	f.group.addTo(c, groupFilterHelp)
 	c.MarkFlagsMutuallyExclusive("check", "info", "from-archive")

@@ -51,7 +51,7 @@ type Source uint8
 const (
 	Good    Source = iota
 	Failing        // the server probably refuses or fails, but a backup that succeeds is right
-	Suspect        // the state may be wrong, so a copy needs a warning
+	Suspect        // the state may be wrong, so a copy needs consent
 	Unfit          // the replica has no usable state
 )
 
@@ -97,8 +97,8 @@ func defects(r Replica) []defect {
 		{r.ApplyHung, NotServing, Proceed, Good, "has a state machine that hangs: it votes, but serves no clients"},
 		{r.NoLeader, 0, Wait, Good, "knows no leader"},
 		{r.CommandsHeld, 0, Wait, Good, "accepts no command yet"},
-		{r.AwaitsPeers, 0, Wait, Good, "is comparing its state with the servers that run the previous program"},
-		{r.ReplayPending, 0, Wait, Good, "is still executing its log, or comparing it with its last check"},
+		{r.AwaitsPeers, 0, Wait, Failing, "is comparing its state with the servers that run the previous program"},
+		{r.ReplayPending, 0, Wait, Failing, "is still executing its log, or comparing it with its last check"},
 		{r.Unlinked, NotStoring | NotServing, Wait, Good, "has no connection with another running voter"},
 	}
 }

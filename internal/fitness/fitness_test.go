@@ -38,8 +38,8 @@ var outcomes = map[string]outcome{
 	"Replacing":     {NotServing, Proceed, Failing},
 	"StateDiffers":  {0, Proceed, Suspect},
 	"ReplayDiffers": {0, Stop, Suspect},
-	"ReplayPending": {0, Wait, Good},
-	"AwaitsPeers":   {0, Wait, Good},
+	"ReplayPending": {0, Wait, Failing},
+	"AwaitsPeers":   {0, Wait, Failing},
 	"BuildsDiffer":  {0, Stop, Good},
 	"Unlinked":      {NotStoring | NotServing, Wait, Good},
 }

@@ -188,8 +188,12 @@ func TestALostTimerIsNamedDuringAHoldAndByABackup(t *testing.T) {
 		require.Len(t, blockers, 1)
 		require.Regexp(t, "the work of a timer.*to give up that work", blockers[0].Reason)
 		var notices []string
-		_, err := o.Client().Backup(t.Context(), io.Discard, client.BackupOptions{Notice: func(text string) { notices = append(notices, text) }})
+		_, err := o.Client().Backup(t.Context(), io.Discard, client.BackupOptions{})
+		require.ErrorIs(t, err, client.ErrBackup)
+		options := client.BackupOptions{Partial: true, Notice: func(text string) { notices = append(notices, text) }}
+		info, err := o.Client().Backup(t.Context(), io.Discard, options)
 		require.NoError(t, err)
+		require.ErrorContains(t, o.Client().RecordBackup(t.Context(), info), "may be wrong")
 		require.Contains(t, fmt.Sprint(notices), "has refused writes to a table that is not active yet")
 		o.dismiss()
 		require.Empty(t, o.upgrade(client.UpgradeShow).Blockers)

@@ -213,7 +213,8 @@ class Client(AdminCaller):
         It replaces only an older backup of the same cluster and group, unless ``force`` is true.
 
         The backup holds every group, unless the client has chosen one. A group that cannot be backed up fails it. With
-        ``partial``, such a group is left out, and ``oarlock backup --info`` lists it.
+        ``partial``, such a group is left out, and ``oarlock backup --info`` lists it. ``partial`` also accepts a state that
+        differs or is in doubt, which then does not count as the last good backup.
         """
         flags = (BACKUP_HISTORY if history else 0) | (BACKUP_FULL_SPEED if full_speed else 0) | (BACKUP_FORCE if force else 0)
         options = BackupOptions(flags=flags | (BACKUP_PARTIAL if partial else 0), server=server)
