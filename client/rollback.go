@@ -19,6 +19,9 @@ type RollbackOptions struct {
 	OtherCluster bool
 	// OtherGroup allows the backup of another group, such as the one that a shard had before it was recovered.
 	OtherGroup bool
+	// AcceptLoss lets the rollback continue although the backup has data in a field that the program has dropped, or although
+	// the state machine's Restore seems to keep current data. Without it, the error matches ErrRollback, and names the cause.
+	AcceptLoss bool
 	// Progress, if not nil, is called after each chunk with the number of bytes sent so far and the total. It runs on the
 	// goroutine that called Rollback. If a server must replay the backup's log entries, Progress first reports the bytes of
 	// the backup, and then those of the resulting state.

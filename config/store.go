@@ -116,6 +116,9 @@ type RollbackOptions struct {
 	// OtherCluster allows a backup that has a different cluster id. For example, a recovery gives the cluster a new id,
 	// so backups taken before the recovery need this option.
 	OtherCluster bool
+	// AcceptLoss lets the rollback continue although the backup has data in a field that the program has dropped, or although
+	// the state machine's Restore seems to keep current data.
+	AcceptLoss bool
 	// Confirm, if set, receives a description of the state to be restored. Rollback calls it after verifying the backup
 	// and checking that the leader would accept it, even in a dry run. If Confirm returns an error, Rollback changes
 	// nothing.

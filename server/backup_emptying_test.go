@@ -85,7 +85,10 @@ func (s hashedStock) StateHash() uint64 {
 
 func (m *member) noteText() string { return strings.Join(m.server.Status().Notes, "\n") }
 
-func TestRollbackIsRefusedOnlyOnProofThatRestoreKeepsOldData(t *testing.T) {
+// consent lets a rollback continue despite a suspicion.
+var consent = client.RollbackOptions{AcceptLoss: true}
+
+func TestRollbackNeedsConsentOnSuspicionThatRestoreKeepsOldDataAndIsRefusedOnProof(t *testing.T) {
 	slowtest.Mark(t)
 	for bits := range 1 << 6 {
 		p := stockProgram{merges: bits&1 != 0, resets: bits&2 != 0, hashed: bits&4 != 0, varies: bits&8 != 0}
@@ -117,6 +120,13 @@ func TestRollbackIsRefusedOnlyOnProofThatRestoreKeepsOldData(t *testing.T) {
 				}
 				before := state()
 				err := c.rollBackTo(file, 0, client.RollbackOptions{})
+				if p.merges {
+					require.ErrorIs(t, err, client.ErrRollback)
+					require.ErrorContains(t, err, "--accept-loss")
+					require.Equal(t, before, state())
+					require.Empty(t, m.replayFiles())
+					err = c.rollBackTo(file, 0, consent)
+				}
 				synctest.Wait()
 				switch {
 				case !p.merges:
@@ -152,7 +162,7 @@ func (s wornStock) Apply(e statemachine.Entry) []byte {
 	return s.stock.Apply(e)
 }
 
-func TestRollbackAcceptsAnEmptiedStateThatIsLongerThanANewOne(t *testing.T) {
+func TestRollbackWithConsentAcceptsAnEmptiedStateThatIsLongerThanANewOne(t *testing.T) {
 	for _, test := range []struct {
 		command, want string
 		extraBytes    int
@@ -166,7 +176,9 @@ func TestRollbackAcceptsAnEmptiedStateThatIsLongerThanANewOne(t *testing.T) {
 			c.propose(test.command)
 			file := c.leader().takeBackup(true)
 			c.propose("clear")
-			require.NoError(t, c.rollBackTo(file, 0, client.RollbackOptions{}))
+			require.ErrorContains(t, c.rollBackTo(file, 0, client.RollbackOptions{}), "--accept-loss")
+			require.NoError(t, c.leader().server.Err(), "a suspicion stops no replica")
+			require.NoError(t, c.rollBackTo(file, 0, consent))
 			state, err := c.leader().server.Query(t.Context(), group, nil)
 			require.NoError(t, err)
 			require.Equal(t, test.want, string(state))
@@ -260,7 +272,7 @@ func (s setStock) Apply(e statemachine.Entry) []byte {
 }
 
 // The second Restore proves nothing here, because the backup's entries add no item that the first one has not kept.
-func TestRollbackGetsANoteIfRestoreKeepsASmallState(t *testing.T) {
+func TestRollbackNeedsConsentAndGetsANoteIfRestoreKeepsASmallState(t *testing.T) {
 	for _, resetsTotal := range []bool{false, true} {
 		inBubble(t, func(t *testing.T) {
 			c := newCluster(t, 1, func(c *cluster) {
@@ -272,7 +284,8 @@ func TestRollbackGetsANoteIfRestoreKeepsASmallState(t *testing.T) {
 			c.propose("nail")
 			file := c.leader().takeBackup(true)
 			c.propose("screw")
-			require.NoError(t, c.rollBackTo(file, 0, client.RollbackOptions{}))
+			require.ErrorContains(t, c.rollBackTo(file, 0, client.RollbackOptions{}), "--accept-loss")
+			require.NoError(t, c.rollBackTo(file, 0, consent))
 			synctest.Wait()
 			require.Contains(t, c.leader().noteText(), "could not confirm that Restore has emptied")
 		})
@@ -308,7 +321,29 @@ func TestRollbackIsRefusedIfRestoreLeavesALargeStateUnchanged(t *testing.T) {
 			}
 			file := c.leader().takeBackup(true)
 			c.propose(strings.Repeat("screw", 100))
-			require.ErrorContains(t, c.rollBackTo(file, 0, client.RollbackOptions{}), "did not empty the state machine")
+			require.ErrorContains(t, c.rollBackTo(file, 0, consent), "restoring a snapshot did not empty the state machine")
+		})
+	}
+}
+
+func TestRollbackToASnapshotNeedsConsentIfRestoreKeepsALargeState(t *testing.T) {
+	for _, p := range []stockProgram{{}, {hashed: true, varies: true}, {merges: true}, {merges: true, hashed: true}} {
+		inBubble(t, func(t *testing.T) {
+			c := newCluster(t, 1, p.runOn).start()
+			c.propose("nail")
+			file, want := c.leader().takeBackup(false), "map[nail:1] 1"
+			long := strings.Repeat("screw", 1000)
+			c.propose(long)
+			if err := c.rollBackTo(file, 0, client.RollbackOptions{}); p.merges {
+				require.ErrorContains(t, err, "--accept-loss")
+				want = "map[nail:1 " + long + ":1] 2"
+			} else {
+				require.NoError(t, err)
+			}
+			state, err := c.leader().server.Query(t.Context(), group, nil)
+			require.NoError(t, err)
+			require.Equal(t, want, string(state))
+			require.NoError(t, c.rollBackTo(file, 0, consent))
 		})
 	}
 }

@@ -91,7 +91,7 @@ func decodeRollbackStep(body []byte) (r apply.RollbackRequest, err error) {
 	case op == wire.RollbackSchema:
 	case !first && r.Step.Upload == 0:
 		return r, fmt.Errorf("%w: set_back step %s requires an upload id", ErrMalformed, op)
-	case first || op == wire.RollbackTry:
+	case first, op == wire.RollbackTry, op == wire.RollbackReplay && len(r.Step.Data) > 0:
 		err = wire.DecodeClientValue(r.Step.Data, &r.State)
 	}
 	if err != nil {

@@ -317,7 +317,9 @@ func TestBackupWhoseEntriesHadARemovedFieldIsReported(t *testing.T) {
 
 		require.NoError(t, c.rollBackTo(plain, 0, client.RollbackOptions{}))
 		require.Empty(t, m.problems())
-		require.NoError(t, c.rollBackTo(history, 0, client.RollbackOptions{}))
+		require.ErrorContains(t, c.rollBackTo(history, 0, client.RollbackOptions{}), "would lose the data in tips")
+		require.Empty(t, m.problems())
+		require.NoError(t, c.rollBackTo(history, 0, consent))
 		c.restart(m, byKill, later)
 		require.Contains(t, m.problems(), report)
 		c.check(server.CheckDismiss)

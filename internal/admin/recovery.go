@@ -408,7 +408,8 @@ func (r *recovery) finish(ctx context.Context) error {
 		return err
 	}
 	if r.part != nil {
-		o := RollbackOptions{OtherCluster: true, OtherGroup: true, Progress: r.progress}
+		// The group is empty, so this is a restore: it only reports dropped data.
+		o := RollbackOptions{OtherCluster: true, OtherGroup: true, AcceptLoss: true, Progress: r.progress}
 		if r.filledAt, err = group.RollbackToEntry(ctx, r.part, r.Last, o); err != nil {
 			return err
 		}

@@ -74,7 +74,7 @@ func (a *Admin) CreateJumpedSet(ctx context.Context, create catalog.Create) erro
 	}
 	var shards []int
 	for shard := 0; err == nil && shard < create.Count; shard++ {
-		_, err = a.RefillShard(ctx, create.Name, shard, RecoverOptions{Empty: true}, nil)
+		_, err = a.RefillShard(ctx, create.Name, shard, RecoverOptions{Empty: true}, RollbackOptions{})
 		shards = append(shards, shard)
 	}
 	if err == nil {
@@ -95,7 +95,7 @@ func hasGroup(r *catalog.Record) bool { return r.Phase == catalog.Active && !r.I
 // a state machine knows those, so for a shard without a group it asks another shard of the same kind.
 func (a *Admin) CheckRefill(ctx context.Context, state *catalog.State, shard *catalog.Record, part io.ReaderAt, info backup.Info) error {
 	if hasGroup(shard) {
-		return a.tryBackup(ctx, shard.ID, part, info.Last, true)
+		return a.TryBackup(ctx, shard.ID, part, info.Last, RollbackOptions{DryRun: true})
 	}
 	mayAccept := func(s catalog.Server) bool { return !s.Registered || s.Accepts(shard.Kind) }
 	if len(state.Servers) > 0 && !slices.ContainsFunc(state.Servers, mayAccept) {
@@ -156,16 +156,18 @@ func (a *Admin) checkProgram(ctx context.Context, part io.ReaderAt, info backup.
 	return refusal
 }
 
-// tryBackup makes one replica of a working group restore a backup, and return to its current state.
-func (a *Admin) tryBackup(ctx context.Context, group raft.GroupID, part io.ReaderAt, until raft.Index, dryRun bool) error {
-	s := &rollback{admin: a.group(group), options: RollbackOptions{DryRun: dryRun, OtherCluster: true, OtherGroup: true}, onlyTrial: true}
+// TryBackup makes one replica of a working group restore a backup of any cluster and group, and return to its current state.
+func (a *Admin) TryBackup(ctx context.Context, group raft.GroupID, part io.ReaderAt, until raft.Index, o RollbackOptions) error {
+	o.OtherCluster, o.OtherGroup = true, true
+	s := &rollback{admin: a.group(group), options: o, onlyTrial: true}
 	_, err := s.toEntry(ctx, part, until)
 	return err
 }
 
 // RefillShard gives a shard a new group with the data of o.Backup, and returns the entry that has installed the data. If
-// the shard has a working group, that one first tries the backup, and is deleted afterwards.
-func (a *Admin) RefillShard(ctx context.Context, set string, shard int, o RecoverOptions, progress func(done, total int64)) (raft.Index, error) {
+// the shard has a working group, that one first tries the backup, and is deleted afterwards. Of fill, only AcceptLoss
+// and Progress count.
+func (a *Admin) RefillShard(ctx context.Context, set string, shard int, o RecoverOptions, fill RollbackOptions) (raft.Index, error) {
 	state, err := a.registeredCatalog(ctx)
 	if err != nil {
 		return 0, err
@@ -177,7 +179,7 @@ func (a *Admin) RefillShard(ctx context.Context, set string, shard int, o Recove
 	if o.Empty && !record.IsMissing() {
 		return 0, fmt.Errorf("%w: another program has started %s", catalog.ErrPlacement, record.Name())
 	}
-	r := &recovery{admin: a, options: o, catalog: a.limitedCatalog(), refills: true, progress: progress}
+	r := &recovery{admin: a, options: o, catalog: a.limitedCatalog(), refills: true, progress: fill.Progress}
 	if err = r.planIn(ctx, state, record); err == nil && !o.Empty {
 		err = r.readBackup(ctx, state, record)
 	}
@@ -185,7 +187,7 @@ func (a *Admin) RefillShard(ctx context.Context, set string, shard int, o Recove
 		err = r.checkHolders(old)
 	}
 	if err == nil && hasGroup(record) { // A retired group never serves again.
-		err = a.tryBackup(ctx, record.ID, r.part, r.Last, false)
+		err = a.TryBackup(ctx, record.ID, r.part, r.Last, RollbackOptions{AcceptLoss: fill.AcceptLoss})
 	}
 	if err == nil {
 		err = catalog.Do(ctx, r.catalog, catalog.Command{Recover: &r.command})

@@ -10,10 +10,10 @@ import (
 )
 
 // A replay empties the state machine by restoring the snapshot of the empty state. If Restore merges, the backup's entries
-// would be executed on top of the current state. Equal states may have different snapshots, so only a proof refuses the
-// replay (design/backups.md#empty-state).
+// would be executed on top of the current state. Equal states may have different snapshots, so consent overrules a suspicion,
+// but not a proof (design/backups.md#empty-state).
 
-var errNotEmptied = errors.New("restoring the snapshot of the empty state did not empty the state machine: " +
+var errNotEmptied = errors.New("restoring a snapshot did not empty the state machine: " +
 	"make Restore discard the previous state, or restore the backup to a new cluster")
 
 // fingerprint describes a state by its snapshot and, if the machine has one, its hash.
@@ -23,9 +23,9 @@ type fingerprint struct {
 	err      error // why there is no snapshot
 }
 
-// fingerprint hashes only a state that is longer than the empty one. A program need not allow for a hash of its empty
+// fingerprint hashes only a state that is longer than emptyBytes. A program need not allow for a hash of its empty
 // state, and in C such a call can end the process.
-func (e *emptying) fingerprint(a *Applier) fingerprint {
+func (a *Applier) fingerprint(emptyBytes int64) fingerprint {
 	var f fingerprint
 	state, err := a.machine.Snapshot()
 	if err == nil {
@@ -33,7 +33,7 @@ func (e *emptying) fingerprint(a *Applier) fingerprint {
 		err = errors.Join(err, state.Close())
 	}
 	f.err = err
-	f.Observation = a.Observe(f.snapshot.bytes > int64(len(e.empty)))
+	f.Observation = a.Observe(f.snapshot.bytes > emptyBytes)
 	return f
 }
 
@@ -55,12 +55,15 @@ func (f fingerprint) differs(other fingerprint) bool {
 
 // emptying empties the machine for one replay, and checks the result.
 type emptying struct {
-	empty []byte // the snapshot of the empty state
+	empty      []byte // the snapshot of the empty state
+	hasConsent bool   // continue despite a suspicion
 
 	before, after fingerprint
 	unproven      bool // the emptied machine has another snapshot than a new one
 	suspect       bool // see Gaps.MaybeNotEmpty
 }
+
+func (e *emptying) fingerprint(a *Applier) fingerprint { return a.fingerprint(int64(len(e.empty))) }
 
 func (e *emptying) restore(replayer *Applier) error {
 	if err := replayer.restoreMachine(bytes.NewReader(e.empty), wire.Rules{Version: replayer.program.VersionMin}, 0, nil); err != nil {
@@ -81,11 +84,22 @@ func (e *emptying) run(replayer *Applier) error {
 	}
 	e.after = e.fingerprint(replayer)
 	e.unproven = e.after.snapshot != checksumWriter{int64(len(e.empty)), crc32.Checksum(e.empty, castagnoli)}
+	// Refuse before the entries, because a Restore that merges could not undo them.
+	return e.judge(e.unproven && (e.looksFull() || e.keptMostOfIt()))
+}
+
+// judge returns errMayMerge if there is a suspicion, and the caller has not consented.
+func (e *emptying) judge(isSuspect bool) error {
+	if e.suspect = e.suspect || isSuspect; e.suspect && !e.hasConsent {
+		return errMayMerge
+	}
 	return nil
 }
 
-// looksFull allows for an emptied state that is written at greater length than a new one, such as {"items":[]} for {}.
-func (e *emptying) looksFull() bool { return e.after.snapshot.bytes > 2*int64(len(e.empty))+256 }
+func (e *emptying) looksFull() bool { return isFarLonger(e.after.snapshot.bytes, int64(len(e.empty))) }
+
+// isFarLonger allows for an equal state that is written at greater length, such as {"items":[]} for {}.
+func isFarLonger(snapshotBytes, expectedBytes int64) bool { return snapshotBytes > 2*expectedBytes+256 }
 
 // keptMostOfIt reports whether Restore has changed the state, but removed less than half of what the state had beyond a new one.
 func (e *emptying) keptMostOfIt() bool {
@@ -108,17 +122,21 @@ func (e *emptying) confirm(replayer *Applier) error {
 	if after.differs(e.after) || noEffect && (e.looksFull() || !after.matches(e.after)) {
 		return errNotEmptied
 	}
-	e.suspect = noEffect || e.looksFull() || e.keptMostOfIt()
-	return nil
+	return e.judge(noEffect)
 }
 
 // checkUndone returns an error unless the machine provably has its original state again. The way back has used the same
 // faulty Restore.
 func (e *emptying) checkUndone(a *Applier) error {
-	switch {
-	case e.fingerprint(a).matches(e.before):
+	if e.fingerprint(a).matches(e.before) {
 		return nil
-	case a.durable != nil:
+	}
+	return a.restoreFaultError()
+}
+
+// restoreFaultError stops a replica that a faulty Restore has left with another state.
+func (a *Applier) restoreFaultError() error {
+	if a.durable != nil {
 		return fmt.Errorf("%w; this server's stored state may now be wrong, so empty the state machine's storage before the next start", errNotEmptied)
 	}
 	return errNotEmptied

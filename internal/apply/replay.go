@@ -17,7 +17,14 @@ import (
 )
 
 // Replay implements server.Replay.
-func Replay(from io.ReaderAt, until raft.Index, machine statemachine.StateMachine, to io.Writer) (info backup.Info, err error) {
+func Replay(from io.ReaderAt, until raft.Index, machine statemachine.StateMachine, to io.Writer) (backup.Info, error) {
+	return ReplayForRollback(from, until, machine, to, true)
+}
+
+// ReplayForRollback is like Replay. Unless acceptLoss is set, it fails if the machine drops data of the backup.
+func ReplayForRollback(
+	from io.ReaderAt, until raft.Index, machine statemachine.StateMachine, to io.Writer, acceptLoss bool,
+) (info backup.Info, err error) {
 	defer panics.Recover(func() string { return "execute the backup's entries" }, &err)
 	r, err := readBackupAt(from)
 	if err != nil {
@@ -43,6 +50,9 @@ func Replay(from io.ReaderAt, until raft.Index, machine statemachine.StateMachin
 	}
 	if a.awaitsFirstVersion() {
 		return info, errNoStateYet(until)
+	}
+	if err := RefuseDroppedData(a.DroppedFromBackup()); err != nil && !acceptLoss {
+		return info, fmt.Errorf("%w: %w", wire.ErrRollback, err)
 	}
 	name, version := Application(machine)
 	var sum checksumWriter

@@ -193,34 +193,45 @@ func (a *Applier) replayStoredBackup(r RollbackRequest, failure *error) (refused
 	if err != nil {
 		return err
 	}
-	emptied := &emptying{empty: empty}
-	err = a.replaceState("execute a backup's entries", func() error {
-		replayer, err := a.executeBackup(source, emptied)
-		if err == nil {
-			refused = a.saveReplayResult(replayer, r.Limit)
-			err = emptied.confirm(replayer)
-		}
-		switch {
-		case errors.Is(err, errNotEmptied):
-			a.DiscardReplay()
-			refused = err
-			if err := a.rebuildCurrentState(own); err != nil {
-				return errors.Join(refused, err)
-			}
-			return emptied.checkUndone(a)
-		case errors.Is(err, errVersionRetired):
-			// Refuse the request but keep the replica running, because the unsupported entry has not reached the machine.
-			refused = err
-		case err != nil:
-			return err
-		}
-		a.replay.gaps.MaybeNotEmpty = emptied.suspect && refused == nil
-		return a.rebuildCurrentState(own)
+	emptied := &emptying{empty: empty, hasConsent: r.State.AcceptLoss}
+	err = a.replaceState("execute a backup's entries", func() (err error) {
+		refused, err = a.replayAndReturn(source, emptied, own, r)
+		return err
 	})
 	if err != nil {
 		*failure = fmt.Errorf("executing the entries of a backup failed (no data was changed); start this server again: %w", err)
 	}
 	return refused
+}
+
+// replayAndReturn executes a backup, saves the result, and returns to the current state, whose snapshot is own.
+func (a *Applier) replayAndReturn(source io.ReaderAt, emptied *emptying, own raft.SnapshotMeta, r RollbackRequest) (refused, failure error) {
+	replayer, err := a.executeBackup(source, emptied)
+	if err == nil && !r.State.AcceptLoss {
+		refused = RefuseDroppedData(replayer.DroppedFromBackup())
+	}
+	if err == nil && refused == nil {
+		refused = a.saveReplayResult(replayer, r.Limit)
+		err = emptied.confirm(replayer)
+	}
+	switch {
+	case errors.Is(err, errNotEmptied), errors.Is(err, errMayMerge):
+		a.DiscardReplay()
+		if failure := a.rebuildCurrentState(own); failure != nil {
+			return err, errors.Join(err, failure)
+		}
+		if errors.Is(err, errMayMerge) {
+			return a.checkUndoneAfterSuspicion(emptied.before, emptied.after, emptied.fingerprint(a))
+		}
+		return err, emptied.checkUndone(a)
+	case errors.Is(err, errVersionRetired):
+		// Refuse the request but keep the replica running, because the unsupported entry has not reached the machine.
+		refused = err
+	case err != nil:
+		return refused, err
+	}
+	a.replay.gaps.MaybeNotEmpty = emptied.suspect && refused == nil
+	return refused, a.rebuildCurrentState(own)
 }
 
 // scanBackup reads a whole backup, so that damage is found before the state machine is changed.

@@ -231,8 +231,15 @@ func (a *Applier) runRollbackRequest(r RollbackRequest, failure *error) (result 
 	if err != nil {
 		return 0, fmt.Errorf("%w: %w", wire.ErrRollback, err)
 	}
-	if err := a.replaceState("restore", func() error { return a.runTrialRestore(state, rules, own) }); err != nil {
+	err = a.replaceState("restore", func() (err error) {
+		refused, err = a.runTrialRestore(state, rules, own, r.State)
+		return err
+	})
+	if err != nil {
 		*failure = fmt.Errorf("the trial restore of a backup failed (no data was changed); start this server again: %w", err)
+	}
+	if refused != nil {
+		return 0, fmt.Errorf("%w: %w", wire.ErrRollback, refused)
 	}
 	return u.Hash, nil
 }
@@ -282,14 +289,20 @@ func (a *Applier) openVerifiedUpload(want wire.RollbackState) (_ io.Reader, rule
 }
 
 // runTrialRestore restores the machine from the uploaded state, and then rebuilds the current state.
-func (a *Applier) runTrialRestore(state io.Reader, rules wire.Rules, own raft.SnapshotMeta) error {
+func (a *Applier) runTrialRestore(state io.Reader, rules wire.Rules, own raft.SnapshotMeta, wanted wire.RollbackState) (refused, failure error) {
+	check := a.beginTrialCheck(wanted, own)
 	if err := a.restoreMachine(state, rules, own.Index, []statemachine.Record{{Key: []byte{keyTrial}, Value: []byte{1}}}); err != nil {
-		return fmt.Errorf("the state machine cannot restore the backup: %w", err)
+		return nil, fmt.Errorf("the state machine cannot restore the backup: %w", err)
 	}
-	if err := a.runTrialMigration(rules, own.Index); err != nil {
-		return fmt.Errorf("the state machine cannot migrate the backup: %w", err)
+	if refused = check.refusal(a); refused == nil {
+		if err := a.runTrialMigration(rules, own.Index); err != nil {
+			return nil, fmt.Errorf("the state machine cannot migrate the backup: %w", err)
+		}
 	}
-	return a.rebuildCurrentState(own)
+	if err := a.rebuildCurrentState(own); err != nil || !errors.Is(refused, errMayMerge) {
+		return refused, err
+	}
+	return a.checkUndoneAfterSuspicion(check.before, check.after, a.fingerprint(int64(wanted.Bytes)))
 }
 
 // rebuildCurrentState restores the snapshot own, and executes the log after it. A second Applier does that, so that

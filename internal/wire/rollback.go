@@ -22,7 +22,7 @@ const (
 
 	RollbackCanReplay RollbackOp = 7  // Data: a ReplayNeeds
 	RollbackStore     RollbackOp = 8  // Upload, Offset, Data: a part of the backup
-	RollbackReplay    RollbackOp = 9  // Upload; Offset: the size of the backup. The result is a RollbackState
+	RollbackReplay    RollbackOp = 9  // Upload; Offset: the size of the backup; Data: optional, and like the result a RollbackState
 	RollbackRead      RollbackOp = 10 // Upload, Offset. The result is a part of the state that RollbackReplay produced
 
 	// RollbackSchema has no fields. The result is the schema of the server's program, as a list of items.
@@ -97,6 +97,8 @@ type RollbackState struct {
 	// Replayed is true in the RollbackCheck that follows a replay of the backup's entries. Before the replay, the size of
 	// the state is unknown.
 	Replayed bool `msgpack:"replayed,omitempty"`
+	// AcceptLoss lets RollbackTry and RollbackReplay succeed although the program drops data, or Restore seems to merge.
+	AcceptLoss bool `msgpack:"accept_loss,omitempty"`
 }
 
 // AppendRollbackResult appends the result of a step, which is one integer.

@@ -186,9 +186,16 @@ func (c *parcelCluster) checkRollback(saved savedParcels) (isLost bool) {
 		require.NotContains(c.t, strings.Join(notices, "\n"), "dropped")
 	}
 
-	require.NoError(c.t, c.Any().Rollback(c.ctx, saved.path, oarlock.RollbackOptions{}))
+	refusal := c.Any().Rollback(c.ctx, saved.path, oarlock.RollbackOptions{})
+	if refusal != nil {
+		require.True(c.t, saved.hasColumn, "%v", refusal)
+		require.ErrorContains(c.t, refusal, "would lose the data in "+droppedColumn)
+		require.NotErrorIs(c.t, refusal, client.ErrUnknown, "no group may change")
+		require.NoError(c.t, c.Any().Rollback(c.ctx, saved.path, oarlock.RollbackOptions{AcceptLoss: true}))
+	}
 	c.grams = saved.grams
 	isLost = !c.add(0)
+	require.False(c.t, isLost && refusal == nil, "data is lost without consent")
 	testcluster.Retry(c.t, "the reports of this rollback", func() error {
 		reports := c.allReports()
 		if isNamed := strings.Contains(reports, "restored without "+droppedColumn); isLost && !isNamed || !saved.hasColumn && isNamed {
@@ -257,7 +264,7 @@ func TestReplayIsReportedUntilItsRollbackIsCancelled(t *testing.T) {
 	c.release(releaseInGrams.New, 2)
 	ctx, cancel := context.WithCancel(c.ctx)
 	defer cancel()
-	err := c.Any().Rollback(ctx, file, oarlock.RollbackOptions{Progress: func(_, _ int64) {
+	err := c.Any().Rollback(ctx, file, oarlock.RollbackOptions{AcceptLoss: true, Progress: func(_, _ int64) {
 		if strings.Contains(c.reports(1), droppedColumn) {
 			cancel()
 		}

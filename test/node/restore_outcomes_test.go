@@ -353,7 +353,8 @@ func TestRollbackReportsDroppedDataButALaterStartOrJoinDoesNot(t *testing.T) {
 	c.deploy(releaseThatDrops.New, 3)
 	require.Empty(t, c.reports(1)+c.reports(2))
 	for file, report := range map[string]string{before: "state.Old, which had 10 elements", during: "state.Old, which had 6 elements"} {
-		require.NoError(t, c.Any().Rollback(c.ctx, file, oarlock.RollbackOptions{}))
+		require.ErrorContains(t, c.Any().Rollback(c.ctx, file, oarlock.RollbackOptions{}), "would lose the data in state.Old (elements: ")
+		require.NoError(t, c.Any().Rollback(c.ctx, file, oarlock.RollbackOptions{AcceptLoss: true}))
 		for _, id := range c.Running() {
 			awaitRestoreReport(t, c.Address(id), report)
 			require.Empty(t, c.Nodes[id].Status().Problems)
@@ -363,7 +364,7 @@ func TestRollbackReportsDroppedDataButALaterStartOrJoinDoesNot(t *testing.T) {
 	require.Equal(t, 10, c.records())
 	testcluster.Wait(t, "the end of the reports", func() bool { return c.reports(1)+c.reports(2) == "" })
 
-	require.NoError(t, c.Any().Rollback(c.ctx, before, oarlock.RollbackOptions{}))
+	require.NoError(t, c.Any().Rollback(c.ctx, before, oarlock.RollbackOptions{AcceptLoss: true}))
 	awaitRestoreReport(t, c.Address(1), "10 elements")
 	awaitRestoreReport(t, c.Address(2), "10 elements")
 	c.members = c.Members(3)
@@ -402,9 +403,13 @@ func TestRestoreAndReplayReportDroppedData(t *testing.T) {
 	c.deploy(releaseThatDrops.New, 3)
 	require.NotContains(t, c.reports(1), "state.Old")
 	testcluster.Retry(t, "a cluster time past the backup's", func() error {
-		return c.Any().Rollback(c.ctx, withEntries, oarlock.RollbackOptions{})
+		return c.Any().Rollback(c.ctx, withEntries, oarlock.RollbackOptions{AcceptLoss: true})
 	})
 	awaitRestoreReport(t, c.Address(1), report)
+	for _, machine := range []oarlock.StateMachine{nil, releaseThatDrops.New()} {
+		err := c.Any().Rollback(c.ctx, withEntries, oarlock.RollbackOptions{Machine: machine})
+		require.ErrorContains(t, err, "would lose the data in state.Old (elements: 10)")
+	}
 }
 
 func TestVersionThatEndsAMoveLetsSinceRefuseEarlierBackups(t *testing.T) {

@@ -164,8 +164,8 @@ class OneServer:
     def run(self, *args: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run([COMMAND, *args], cwd=self.folder, check=False, timeout=TIMEOUT, capture_output=True, text=True)
 
-    def roll_back(self, backup: str) -> subprocess.CompletedProcess[str]:
-        return self.run("rollback", backup, "--confirm", self.config["cluster.id"])
+    def roll_back(self, backup: str, *flags: str) -> subprocess.CompletedProcess[str]:
+        return self.run("rollback", backup, "--confirm", self.config["cluster.id"], *flags)
 
 
 @pytest.mark.parametrize("how", ["rollback", "restore"])
@@ -180,7 +180,9 @@ def test_the_status_names_the_items_that_an_old_backup_loses(tmp_path: Path, how
         wait_until(lambda: cluster.run("member", "wait").returncode == 0)
         if how == "rollback":
             assert note not in cluster.run("status").stderr
-            assert cluster.roll_back("during.backup").returncode == 0
+            assert "would lose the data in Accounts.emails (elements: 3)" in cluster.roll_back("during.backup").stderr
+            assert accounts.count() == 4
+            assert cluster.roll_back("during.backup", "--accept-loss").returncode == 0
         wait_until(lambda: note in cluster.run("status").stderr)
         wait_until(lambda: not oarlock.node_of(accounts).upgrade(timeout=TIMEOUT).blockers)
         assert accounts.count() == 1
@@ -213,6 +215,7 @@ def test_a_rollback_and_its_dry_run_name_a_dict_that_only_the_log_entries_have_f
             assert dry_run.stderr.count("which the program has dropped") == 1
             assert "has the field state.emails," in dry_run.stderr
         note = "a backup was restored without Accounts.emails, which its log entries may have used in group 1"
-        assert note in cluster.roll_back("history.backup").stderr
+        assert "pass --accept-loss" in cluster.roll_back("history.backup").stderr
+        assert note in cluster.roll_back("history.backup", "--accept-loss").stderr
         assert note in cluster.run("member", "wait").stderr
         assert accounts.count() == 4

@@ -23,8 +23,8 @@ type programSchemas struct {
 	err     error
 }
 
-// warnOfDroppedFields names the state fields that the checked steps' backups have, and that a server's program lacks.
-func (r *Rolling) warnOfDroppedFields(ctx context.Context, steps []rollbackStep) error {
+// findDroppedFields looks for the state fields that the checked steps' backups have, and that a server's program lacks.
+func (r *Rolling) findDroppedFields(ctx context.Context, steps []rollbackStep) error {
 	programs, dropped := make(map[raft.GroupID]programSchemas), make(map[string][]raft.GroupID)
 	var unchecked []raft.GroupID
 	var why error
@@ -49,13 +49,17 @@ func (r *Rolling) warnOfDroppedFields(ctx context.Context, steps []rollbackStep)
 		}
 		if program.err != nil && hasItems(stored) {
 			unchecked, why = append(unchecked, s.part), program.err
+			s.mayDrop = true
 		}
 		for _, field := range droppedFields(stored, program.schemas) {
-			dropped[field] = append(dropped[field], s.part)
+			dropped[field], s.mayDrop = append(dropped[field], s.part), true
 		}
 	}
+	if !r.NamesDroppedFields {
+		return nil
+	}
 	for _, field := range slices.Sorted(maps.Keys(dropped)) {
-		r.notify("warning: the backup of %s has the field %s, which the program has dropped, so a rollback loses any data in it; "+
+		r.notify("warning: the backup of %s has the field %s, which the program has dropped, so a rollback needs --accept-loss if it has data; "+
 			"if you need that data, restore the backup with a release that still has the field", nameGroups(dropped[field]), field)
 	}
 	if len(unchecked) > 0 {

@@ -39,7 +39,7 @@ func (o *rollout) backUp(next int) (restore func()) {
 		o.restoreElsewhere(file.Bytes(), next, saved.clone())
 		o.usedHistory = options.History
 		o.t.Log("the cluster rolls back to that backup")
-		_, err := o.cluster.Client().RollbackToEntry(o.ctx, bytes.NewReader(file.Bytes()), 0, client.RollbackOptions{})
+		_, err := o.cluster.Client().RollbackToEntry(o.ctx, bytes.NewReader(file.Bytes()), 0, client.RollbackOptions{AcceptLoss: p.removes})
 		require.NoError(o.t, err)
 		time.Sleep(pause)
 		o.plain = saved
