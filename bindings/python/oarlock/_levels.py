@@ -62,6 +62,8 @@ class LevelRules:
         self.converts_parsed_zones = level < 3
         # Snapshots and hashes have the value of an enum that no annotation names, although auto() may renumber it.
         self.stores_enum_values = level < 3
+        # A command sees what earlier ones wrote to an inactive field or attribute of the outermost object.
+        self.keeps_early_writes = level < 3
 
 
 RULES = tuple(LevelRules(level) for level in range(LEVEL_MAX + 1))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import random
 import re
 import threading
 import time
@@ -188,6 +189,85 @@ def test_a_query_that_watches_many_objects_causes_a_note(shows):
     assert names_the_option(replica) != shows and replica._readable is None
 
 
+@dataclass
+class Limits:
+    left: list[int] = field(default_factory=lambda: [9])
+
+    def __post_init__(self):
+        self.lock = threading.Lock()
+
+
+def purse_classes(atomic):
+    """Returns a program, and a release that behaves like it only while it sees the initial values of its new fields."""
+
+    @dataclass
+    class Before:
+        total: int = 0
+        lent: dict[int, bool] = field(default_factory=dict)
+
+        @oarlock.command
+        def add(self, n: int) -> int:
+            if n == 3:
+                raise ValueError("too much")
+            self.total += n
+            return self.total
+
+        @oarlock.query
+        def show(self) -> str:
+            return repr((self.total, self.lent, {}, Limits(), 0, set()))
+
+    @dataclass
+    class After:
+        total: int = 0
+        lent: dict[int, bool] = field(default_factory=dict)
+        seen: dict[int, bool] = field(default_factory=dict)
+        limits: Limits = field(default_factory=Limits)
+        calls: int = 0
+
+        def __post_init__(self):
+            self.marks, self.spare = set(), []
+
+        @oarlock.command
+        def add(self, n: int) -> int:
+            is_fresh = not (self.seen or self.calls or self.marks) and self.limits.left == [9]
+            if n == 0:
+                self.lent = self.seen  # This must not let a later command write to the active field.
+                return self.total
+            self.seen[n], self.calls, self.limits.left[0] = True, self.calls + 1, n
+            self.marks.add(n)
+            if n == 3:
+                raise ValueError("too much")
+            self.total += n * is_fresh
+            return self.total
+
+        @oarlock.query
+        def show(self) -> str:
+            return repr((self.total, self.lent, self.seen, self.limits, self.calls, self.marks))
+
+    return [oarlock.replicated(application="purse", atomic=atomic, show_inactive_fields=True)(kind) for kind in (Before, After)]
+
+
+@pytest.mark.parametrize("atomic", [False, True])
+def test_no_command_or_query_sees_an_early_write_to_an_outer_field(atomic):
+    before, after = purse_classes(atomic)
+    items, rng = oarlock.Replica(before).schema(), random.Random(1)
+    old, new = (start(oarlock.Replica(kind), items, 3) for kind in (before, after))
+    for index in range(1, 200):
+        if index < 150 and rng.random() < 0.1:
+            new = start(oarlock.Replica(after), items, 3, rng.choice([old, new]))
+        entry = oarlock.Entry(index, 1, 0, call("add", N=rng.randrange(4)))
+        assert new.apply(entry) == old.apply(entry)
+        assert new.query(call("show")) == old.query(call("show"))
+        assert new.state_hash() == old.state_hash()
+    assert noted(new, DISCARDED) == ["After.calls", "After.limits", "After.marks", "After.seen"]
+
+
+def test_below_level_3_a_command_sees_an_early_write():
+    before, after = purse_classes(atomic=False)
+    replica = start(oarlock.Replica(after), oarlock.Replica(before).schema(), 2)
+    assert [decode_answer(replica.apply(oarlock.Entry(index, 1, 0, call("add", N=1)))) for index in (1, 2)] == [1, 1]
+
+
 def test_status_has_the_note(monkeypatch):
     monkeypatch.setattr(_inactive, "WATCHED_READS_MAX", -1)
     with Cluster(lambda: oarlock.Replica(OldShop), 1) as cluster:
@@ -201,7 +281,7 @@ def test_status_has_the_note(monkeypatch):
         client.propose(call("run", Verb="Shop.members"), TIMEOUT)
         client.query(call("show"), TIMEOUT)
         cluster.server(1).snapshot(TIMEOUT)
-        for note in ("written to Shop.members", "show_inactive_fields=True"):
+        for note in ("wrote to Shop.members", "show_inactive_fields=True"):
             wait_until(lambda note=note: note in str(cluster.server(1).status()))
         assert not cluster.server(1).problems()
 

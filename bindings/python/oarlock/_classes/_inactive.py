@@ -118,7 +118,7 @@ def _watching_class(t: Type, initial: dict[str, Any], read: set[str], counter: I
 def _is_initial(t: Type, initial: dict[str, Any], name: str, value: Any) -> bool:
     if name == "__dict__":
         return all(inner in value and _is_initial(t, initial, inner, value[inner]) for inner in t.inactive)
-    if name in initial and _is_equal(value, initial[name]):
+    if name in initial and is_equal(value, initial[name]):
         return True
     field = t.cls.__dataclass_fields__.get(name) if t.layout is None else None
     if field is None:
@@ -127,12 +127,13 @@ def _is_initial(t: Type, initial: dict[str, Any], name: str, value: Any) -> bool
     return default is not None and constant and type(value) is type(default()) and value == default()
 
 
-def _is_equal(first: Any, second: Any) -> bool:
+def is_equal(first: Any, second: Any) -> bool:
+    """Compares all data of two values, as far as they allow that."""
     try:
         cls = type(first)
         if cls is type(second) and cls not in SCALARS and (dataclasses.is_dataclass(cls) or is_ordinary(cls)):  # Its == may ignore some data.
             ours, theirs = attributes_of(first), attributes_of(second)
-            return ours.keys() == theirs.keys() and all(_is_equal(ours[name], theirs[name]) for name in ours)
+            return ours.keys() == theirs.keys() and all(is_equal(ours[name], theirs[name]) for name in ours)
         return type(first) is type(second) and (isinstance(first, RESOURCES) or bool(first == second))
     except Exception:  # Count values as different if they refuse a comparison, as arrays do.
         return False
@@ -149,7 +150,7 @@ def _is_unwritten(field: Optional[Field], value: Any) -> bool:
     if field is None or field.declared is None:
         return False
     with collecting():
-        return is_default(field.declared, value) or _is_equal(value, empty_value(field.type))
+        return is_default(field.declared, value) or is_equal(value, empty_value(field.type))
 
 
 class InactiveWrites:
@@ -167,7 +168,7 @@ class InactiveWrites:
         offered = {(t.cls, field.name): field for t in root.walk() for field in t.fields if field.offered}
         for t, instance, initial in objects:
             for name, value in inactive_values(t, instance).items():
-                if name not in initial or _is_equal(value, initial[name]) or (where := f"{t.where}.{name}") in settled:
+                if name not in initial or is_equal(value, initial[name]) or (where := f"{t.where}.{name}") in settled:
                     continue
                 if any(_is_unwritten(offered.get((base, name)), value) for base in t.cls.__mro__):
                     continue
@@ -184,6 +185,14 @@ class InactiveWrites:
         """Records that the values in ``written`` were reset."""
         self._discarded |= self.written
         self.written.clear()
+
+    def is_discarded(self, where: str) -> bool:
+        """Reports whether a note already names the loss at a position."""
+        return where in self._discarded
+
+    def add_discarded(self, where: str) -> None:
+        """Records that a command's write was reset at once."""
+        self._discarded.add(where)
 
     def notes(self) -> list[str]:
         """Returns the texts for the server's status."""

@@ -7,7 +7,7 @@ import dataclasses
 import functools
 import logging
 from collections.abc import Callable, Container, Iterator
-from typing import Any, Optional
+from typing import Any, Optional, TypeVar
 
 from .._running import Group, following
 from .._tables._table_set import TableSet
@@ -24,12 +24,15 @@ from .._values._state_reader import Reader
 from .._values._types import SCALARS, Type
 from ._inactive import InactiveWrites, inactive_values
 from ._next_schema import NextSchema
+from ._outer_fields import OuterFields
 from ._refusals import Finding
 from ._reload import Reload
 from ._replicated import Model
 from ._snapshots import decode_snapshot, encode_snapshot, require_legacy_types
 
 log = logging.getLogger("oarlock")
+
+T = TypeVar("T")
 
 WARNINGS_MAX = 100  # A warning can quote a value, so there may be any number of different ones.
 
@@ -62,6 +65,16 @@ class StateHolder:
         self._warned: set[str] = set()
         self._inactive_writes = InactiveWrites()
         self._empty_fields = PostponedWarnings()
+        self._outer_fields: Optional[tuple[Type, OuterFields]] = None  # It belongs to that value of ``_fields``.
+
+    def _as_command(self, function: Callable[[Any, Any], T]) -> Callable[[Any, Any], T]:
+        """Returns a function of a state and a call that may change the state. It follows the active rules."""
+        command, fields = self._tables.as_command(function), self._fields
+        if not fields.inactive or self._group.rules.keeps_early_writes:
+            return command
+        if self._outer_fields is None or self._outer_fields[0] is not fields:
+            self._outer_fields = fields, OuterFields(self._root, fields.inactive, self._inactive_writes)
+        return self._outer_fields[1].resetting(command)
 
     @property
     def _generates(self) -> bool:
