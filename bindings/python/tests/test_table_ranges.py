@@ -25,6 +25,7 @@ from test_table import Running
 import oarlock
 from oarlock import Table
 from oarlock._running import running
+from oarlock._tables import _used_rows
 
 Level = enum.IntEnum("Level", {"LOW": 1, "MID": 2, "HIGH": 3, "URGENT": 4})
 Size = enum.Enum("Size", {"BIG": "z", "SMALL": "m", "TINY": "s"}, type=str)
@@ -112,7 +113,8 @@ class RandomCalls:
         elif choice == 66 and rng.random() < 0.3:
             rows.clear()
         elif depth < 2:
-            for found, _ in itertools.islice(self._range(), 2 if depth else rng.choice([3, 99])):
+            for found, row in itertools.islice(self._range(), 2 if depth else rng.choice([3, 99])):
+                self.held.append(row)
                 self.seen.append(KEYS.index(found))
                 for _ in range(0 if depth else rng.randrange(3)):
                     self._step(depth + 1)
@@ -184,6 +186,7 @@ def test_a_range_equals_pythons_filter_from_level_3(kind: str, monkeypatch: pyte
             target.rise(level)
         for _ in range(300 if SEED else 25):
             choose_sizes(monkeypatch, rng)
+            monkeypatch.setattr(_used_rows, "LOOPS_PER_SWEEP", rng.choice([1, 1, 2, 64]))  # A command has only a few loops.
             compare(target.write, lambda calls: calls.write(may_fail), naive)
             if isinstance(target, Running) and level == 3 and rng.random() < 0.5:
                 target.activate()  # The new indexes take over the entries, and must still know what those contain.
