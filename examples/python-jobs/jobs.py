@@ -31,7 +31,7 @@ class Job:
     leased_until: float = 0  # The cluster time, in seconds, at which another worker may take the job.
 
 
-@oarlock.replicated(application="jobs", strict=True)
+@oarlock.replicated(application="jobs")
 @dataclass
 class Jobs:
     last_id: int = 0

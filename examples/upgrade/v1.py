@@ -6,7 +6,7 @@ import bankcli
 import oarlock
 
 
-@oarlock.replicated(application="bank", strict=True)
+@oarlock.replicated(application="bank")
 @dataclass
 class Bank:
     balance: int = 0

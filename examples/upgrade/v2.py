@@ -6,7 +6,7 @@ import bankcli
 import oarlock
 
 
-@oarlock.replicated(application="bank", version=2, strict=True, show_inactive_fields=True)
+@oarlock.replicated(application="bank", version=2, show_inactive_fields=True)
 @dataclass
 class Bank:
     balance: int = 0

@@ -42,7 +42,7 @@ def marked(kind):
     try:
         oarlock.Replica(kind)
     except TypeError as error:
-        *reasons, advice = str(error).split(".\n")
+        *reasons, advice = str(error).split(".  ")
         if (mark := re.search(r"unchecked=(\[.*\])", advice)) is None:
             raise
         model = kind.__oarlock_model__  # Earlier releases import this file too, so it cannot import the class Refusals.

@@ -228,7 +228,9 @@ def make_resources(self):
 
 
 def test_an_attribute_that_a_restore_resets_is_listed_refused_or_local(serve):
-    server = serve(oarlock.Replica(with_constructor(make_resources)))
+    with pytest.raises(oarlock.Error, match=r'Shop\.numbers.*local=\["numbers"\].*unchecked=\["numbers"\]'):
+        serve(oarlock.Replica(with_constructor(make_resources)))
+    server = serve(oarlock.Replica(with_constructor(make_resources, unchecked=["numbers"])))
     wait_until(lambda: 'local=["numbers"]' in "".join(server.problems()))
     assert "Shop.lo" not in "".join(server.problems())
     with_commands = with_constructor(make_resources, [("words", Dict, oarlock.part(Dict))])

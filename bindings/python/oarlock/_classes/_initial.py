@@ -44,12 +44,12 @@ class InitialStates:
             return _lower_levels.initial_state(self._root)
         with following(Group(rules)):
             state = self.without_constants(self._root.cls(), rules)
-            for field in self._converted_fields:
+            for field in self.converted_fields:
                 set_attribute(state, field.name, decoder(field.type, Rules.CALL)(encoder(field.type)(getattr(state, field.name))))
         return state
 
     @functools.cached_property
-    def _converted_fields(self) -> list[Field]:
+    def converted_fields(self) -> list[Field]:
         """The fields whose initial values a snapshot can store only as level 1 converts them, such as a time with a ZoneInfo."""
         state, fields = self._root.cls(), []
         for field in () if self._strict else self._root.fields:

@@ -11,6 +11,8 @@ from ._inference import Program
 
 log = logging.getLogger("oarlock")
 
+SEPARATOR = ".  "  # The texts also go into a status and a schema, so they have no line break.
+
 
 class Finding(NamedTuple):
     """A reason to refuse a class."""
@@ -33,7 +35,7 @@ class Refusals:
         names = dict.fromkeys([*self._unchecked, *(found.name.removeprefix(f"{self._kind.__name__}.") for found in left)])
         mark = f"unchecked={json.dumps(list(names), ensure_ascii=False)}"
         texts = dict.fromkeys(found.text for found in left)
-        return ".\n".join([*texts, f"If this is a false alarm, or an existing store needs the class as it is, pass {mark} to @oarlock.replicated"])
+        return SEPARATOR.join([*texts, f"If this is a false alarm, or an existing store needs the class as it is, pass {mark} to @oarlock.replicated"])
 
     def require_none(self, findings: Iterable[Finding]) -> None:
         """Raises TypeError unless all findings are marked."""

@@ -17,7 +17,7 @@ from .._values._empty_fields import PostponedWarnings
 from .._values._factories import Factories
 from .._values._generated_reader import GeneratedReader
 from .._values._generated_writer import GeneratedWriter
-from .._values._hints import FIELD_DISCARDS, local_advice
+from .._values._hints import FIELD_DISCARDS
 from .._values._objects import attributes_of, settings_of
 from .._values._schema import NEW_GROUP_ITEM, STRICT_ITEM, Schema
 from .._values._state_reader import Reader
@@ -29,6 +29,7 @@ from ._refusals import Finding
 from ._reload import Reload
 from ._replicated import Model
 from ._snapshots import decode_snapshot, encode_snapshot, require_legacy_types
+from ._strict import InitialLosses, reset_attributes
 
 log = logging.getLogger("oarlock")
 
@@ -58,6 +59,7 @@ class StateHolder:
     _settings: dict[str, Any]
     _untouched: bool
     _version: int
+    _initial_losses: InitialLosses
     _without_default: list[tuple[type, str, Finding]]
 
     def __init__(self) -> None:
@@ -85,6 +87,10 @@ class StateHolder:
     def _began_strict(self) -> bool:
         """Whether the group began empty at level 3 or later, which makes every class strict."""
         return self._schema is not None and NEW_GROUP_ITEM in self._schema.items
+
+    @property
+    def _is_strict(self) -> bool:
+        return self.model.options.strict or self._began_strict
 
     def _writer(self, fields: Type, copying: bool = False, general: bool = False) -> _state.Writer:
         rules, initial = self._group.rules, self._initial
@@ -155,15 +161,11 @@ class StateHolder:
         self.model.loose_warnings.check(converter.loose_classes)
         self._find_inactive_writes(converter)
         unchanged = {name for name, value in settings_of(self.state).items() if value == self._settings.get(name)}
-        lost = [
-            f"a snapshot cannot store {where}, so a restore resets it: keep its data in a field. {local_advice(name)}"
-            for where, name in sorted(converter.recreated.items())
-            if name not in unchanged or self.model.options.strict
-        ]
-        if lost and self.model.options.strict:
-            raise _state.Unstorable(lost[0])
+        lost = reset_attributes({where: name for where, name in converter.recreated.items() if name not in unchanged or self._is_strict})
+        if self._is_strict and (refusal := self.model.refusals.explain(lost)):
+            raise _state.Unstorable(refusal)
         # A new group captures its empty state at level 0, which can store less. A reset loses nothing of that state.
-        self._report("state", [] if self._group.rules.has_legacy_snapshots and self._untouched else lost)
+        self._report("state", [] if self._group.rules.has_legacy_snapshots and self._untouched else [found.text for found in lost])
         return written
 
     def _find_inactive_writes(self, converter: _state.Writer) -> None:
@@ -220,7 +222,9 @@ class StateHolder:
         for cls, name, finding in self._without_default:
             if not self.model.assignments(self.state, self._version).may_set(cls, name):
                 findings.append(finding)
-        return self._next.blocker or self.model.refusals.explain(findings).replace("\n", " ")
+        added = {t.option_name(name) for t in self._fields.walk() for name in t.inactive} - self._settings.keys()
+        findings += [found for found in self._initial_losses.attributes if found.name in added]
+        return self._next.blocker or self.model.refusals.explain(findings)
 
     def _read_state(self, reader: Reader, written: _state.Written) -> Any:
         with following(self._group):
