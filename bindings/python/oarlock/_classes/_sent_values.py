@@ -50,15 +50,16 @@ def checking_calls(encode: _Encode, fields: Mapping[str, Field], is_command: boo
     if all(field.type.cls in SCALARS for field in fields.values()):
         return encode
     sample = _Sample(_shared_objects)
-    tests = {name: _whole_test(field.type, {}) for name, field in fields.items()}
+    tests = [(position, name, test) for position, (name, field) in enumerate(fields.items()) if (test := _whole_test(field.type, {}))]
 
     def items(arguments: tuple[Any, ...], named: dict[str, Any]) -> list[_Item]:
         return [(fields[name].type, value, None) for name, value in (*zip(fields, arguments), *named.items()) if name in fields]
 
     def checking(arguments: tuple[Any, ...], named: dict[str, Any]) -> bytes:
         call = encode(arguments, named)
-        for name, value in (*zip(fields, arguments), *named.items()) if named else zip(fields, arguments):
-            if (is_whole := tests[name]) is not None and not is_whole(value):
+        for position, name, is_whole in tests:
+            value = arguments[position] if position < len(arguments) else named.get(name)
+            if not is_whole(value):
                 _require_whole(fields[name].type, value, is_command)
         if is_command and sample.is_due():
             sample.check(items(arguments, named))
@@ -190,7 +191,7 @@ def _new_whole_test(t: Type, made: dict[Type, Optional[_Test]]) -> Optional[_Tes
         return lambda value: not value
     inner = [_whole_test(child, made) for child in t.children]
     if not any(inner):
-        return lambda value: type(value) in _PLAIN or value is None
+        return _is_plain_container
     if t.fixed:
         return lambda value: type(value) in _PLAIN and all(test is None or test(item) for test, item in zip(inner, value))
     each: Any = inner[0]
@@ -199,19 +200,27 @@ def _new_whole_test(t: Type, made: dict[Type, Optional[_Test]]) -> Optional[_Tes
 
 def _object_test(t: Type, inner: list[tuple[str, _Test]]) -> _Test:
     known, cls = t.local.union(t.keys, MODEL_SLOTS), t.record.built_in if t.record and t.kind == "TypedDict" else t.cls
-    has_only_fields = known.issuperset(slots_of(t.cls))
+    if not known.issuperset(slots_of(t.cls)):
+        return lambda value: value is None
+    has_dict = bool(cls.__dictoffset__)
+    read: Any = dict.get if cls is dict else getattr
 
     def test(value: Any) -> bool:
-        if type(value) is not cls or not has_only_fields:
+        if type(value) is not cls:
             return value is None
-        if not known.issuperset(getattr(value, "__dict__", ())):
+        if has_dict and not known.issuperset(value.__dict__):
             return False
         for name, is_whole in inner:
-            if not is_whole(value.get(name) if cls is dict else getattr(value, name, None)):
+            if not is_whole(read(value, name, None)):
                 return False
         return True
 
     return test
+
+
+def _is_plain_container(value: Any) -> bool:
+    cls = type(value)
+    return cls is list or cls is dict or cls is tuple or value is None
 
 
 def _is_plain(value: Any) -> bool:
