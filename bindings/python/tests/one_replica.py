@@ -37,6 +37,11 @@ def start(replica, items, level=2, source=None):
     return replica
 
 
+def is_schema_of(active, items):
+    """Reports whether a group has activated a program's items. One that began empty adds those of strictness."""
+    return set(active) in (set(items), {*items, "oarlock:strict", "state attributes=stored"})
+
+
 def marked(kind):
     """Gives a class the mark that its refusal names, if it is refused. Returns the reasons."""
     try:

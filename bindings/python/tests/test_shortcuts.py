@@ -13,7 +13,7 @@ from typing import Any, Optional
 import pytest
 from conftest import TIMEOUT, wait_until
 from generated_calls import OTHERS, Calls, as_query, changed, damaged, edged, execute, outcome, without_argument
-from one_replica import OneReplica, holder, upgraded
+from one_replica import OneReplica, holder, is_schema_of, upgraded
 from test_msgpack import random_value
 
 import oarlock
@@ -336,7 +336,7 @@ def test_the_library_asks_again_after_the_schema_has_changed(asked):
             cluster.settle(TIMEOUT)
         wait_until(lambda: not is_asked(client))
         client.upgrade(oarlock.UpgradeAction.RELEASE, TIMEOUT)
-        wait_until(lambda: decode_answer(client.query(pack({"Method": "", "Schema": True}), TIMEOUT))["Schema"] == newer().schema())
+        wait_until(lambda: is_schema_of(decode_answer(client.query(pack({"Method": "", "Schema": True}), TIMEOUT))["Schema"], newer().schema()))
         assert is_asked(client)
 
 

@@ -202,7 +202,7 @@ def _object_test(t: Type, inner: list[tuple[str, _Test]]) -> _Test:
     known, cls = t.local.union(t.keys, MODEL_SLOTS), t.record.built_in if t.record and t.kind == "TypedDict" else t.cls
     if not known.issuperset(slots_of(t.cls)):
         return lambda value: value is None
-    has_dict = bool(cls.__dictoffset__)
+    has_dict = cls is not dict and bool(t.cls.__dictoffset__)
     read: Any = dict.get if cls is dict else getattr
 
     def test(value: Any) -> bool:
