@@ -25,7 +25,7 @@ type Status struct {
 	Version     uint64 `json:"version"`     // active version of the application
 	Finalized   bool   `json:"finalized"`   // the group has ended compatibility with 0.1.0 and 0.2.0; see UpgradeFinalize
 	Held        bool   `json:"held"`        // the activation of new versions is on hold; see UpgradeHold
-	Quarantined bool   `json:"quarantined"` // this node's state differs from the majority's, so it serves no reads
+	Quarantined bool   `json:"quarantined"` // this node's state differs from the majority's or the previous program's, so it serves no reads
 
 	// Profiles holds each member's name and tags. For example, Profiles[Leader].Tags gives the leader's tags, or nil if
 	// they are unknown.

@@ -151,7 +151,7 @@ var (
 	stateChecks     = counter("state_checks", "State checks in which this server has taken part.", "group")
 	hashSeconds     = counter("state_hash_seconds", "Time spent hashing the state.", "group")
 	differences     = gauge("differences", "Current differences between any replicas of the group.", "group")
-	quarantined     = gauge("quarantined", "1 if this server's state differs from the majority's, so that it serves no reads.", "group")
+	quarantined     = gauge("quarantined", "1 if this server's state differs from the majority's or the previous program's, so that it serves no reads.", "group")
 )
 
 // Metrics of each follower. Only the leader reports them.

@@ -69,8 +69,10 @@ const (
 	DifferenceHidden = wire.DifferenceHidden
 )
 
-// ErrQuarantined means that the replica's state differs from that of the majority, so it serves nothing. Use another
-// server. The error also matches ErrBehind for a read, ErrNoLeader for a command that was refused, ErrUnknown for a
+// ErrQuarantined means that the replica's state differs from that of the majority, or of the previous program, so it
+// serves nothing. Use another server.
+//
+// The error also matches ErrBehind for a read, ErrNoLeader for a command that was refused, ErrUnknown for a
 // command that is already in the log, and ErrSnapshot or ErrBackup for those requests.
 var ErrQuarantined = wire.ErrQuarantined
 
@@ -89,7 +91,7 @@ func (s *Server) SubmitCheck(group raft.GroupID, action CheckAction, done Comple
 // ReleaseQuarantine makes this server's replica serve again, although its state differs. The replica is not quarantined
 // again until a check has found it in agreement with the others. Once released, its state can spread to other servers
 // through snapshots. The call also cancels a ReplaceState that has not fetched its snapshot yet. It does nothing if the
-// replica is not quarantined.
+// replica is not quarantined, and fails with ErrRejected if a faulty release is the cause.
 func (s *Server) ReleaseQuarantine(ctx context.Context, group raft.GroupID) error {
 	_, err := s.await(ctx, ErrUnknown, func(w *blockingCall) { s.SubmitRelease(group, w) })
 	return err

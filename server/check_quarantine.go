@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -64,6 +65,7 @@ func (q *quarantine) load(*raft.State) error {
 	q.changeFindings(func(f *compare.Findings) { f.CheckRecord = stored })
 	q.record.dirty = false
 	q.updateRefusal()
+	r.checks.reportProblem("split", q.splitProblem())
 	if stored.Quarantine != 0 {
 		r.emitEvent(Event{Kind: EventQuarantine, Index: stored.Quarantine, Err: q.refusal})
 	}
@@ -108,7 +110,7 @@ func (q *quarantine) changeFindings(change func(*compare.Findings)) {
 	q.differences = all
 	changed := !slices.EqualFunc(old, all, func(a, b Difference) bool { return a.Text == b.Text && a.AcrossBuilds == b.AcrossBuilds })
 	q.record.dirty = q.record.dirty || changed || before.Quarantine != f.Quarantine || before.Released != f.Released ||
-		before.Dismissed != f.Dismissed || before.Replaced != f.Replaced || before.ReplayFrom != f.ReplayFrom
+		before.Dismissed != f.Dismissed || before.Replaced != f.Replaced || before.ReplayFrom != f.ReplayFrom || before.Split != f.Split
 	q.replayFrom.Store(uint64(f.ReplayFrom))
 	if !changed {
 		return
@@ -167,6 +169,10 @@ func (q *quarantine) release(done Completion) {
 		q.r.answer(done, nil, fmt.Errorf("%w: too many callers are already waiting for the release of this replica", ErrBusy))
 		return
 	}
+	if stopped := q.r.guard.refusal; stopped != nil {
+		q.r.answer(done, nil, fmt.Errorf("%w: a release cannot end this quarantine: %s", ErrRejected, stopped.Error()))
+		return
+	}
 	q.r.replacement.cancel(errors.New("an operator has released the replica"))
 	if q.findings.Quarantine != 0 {
 		q.set(0, true)
@@ -178,7 +184,8 @@ func (q *quarantine) release(done Completion) {
 	}
 }
 
-// updateRefusal updates whether the replica refuses requests. Call it when a quarantine or a state replacement begins or ends.
+// updateRefusal updates whether the replica refuses requests. Call it when a quarantine, a stop by the guard or a
+// state replacement begins or ends.
 func (q *quarantine) updateRefusal() {
 	r := q.r
 	served, id := q.refusal == nil, r.checks.self.Server
@@ -195,7 +202,8 @@ func (q *quarantine) updateRefusal() {
 	default:
 		q.refusal = nil
 	}
-	r.checks.setProblem("quarantine", q.refusal)
+	r.checks.setProblem("quarantine", q.refusal) // The replay checks list the guard's cause themselves.
+	q.refusal = cmp.Or(q.refusal, r.guard.refusal)
 	r.node.Quarantine(q.refusal != nil)
 	if q.refusal == nil {
 		r.applier.Refuse(nil)
@@ -338,7 +346,7 @@ func (q *quarantine) hasOpenWork() bool {
 
 func (q *quarantine) addStatus(st *GroupStatus) {
 	st.Checks.Differences, st.Checks.Found = slices.Clone(q.differences), q.found
-	st.Checks.Quarantined, st.Checks.Released = q.findings.Quarantine != 0, q.findings.Released
+	st.Checks.Quarantined, st.Checks.Released = q.findings.Quarantine != 0 || q.r.guard.refusal != nil, q.findings.Released
 }
 
 func (q *quarantine) stop(why error) {
@@ -360,7 +368,7 @@ func (q *quarantine) noteMessage(now time.Duration, m *raft.Message) {
 func (q *quarantine) reportWithheldSnapshot(now time.Duration) {
 	r := q.r
 	var waiting []raft.ServerID
-	if q.refusal != nil && r.role == raft.RoleLeader {
+	if q.refusal != nil && r.guard.refusal == nil && r.role == raft.RoleLeader { // The guard has its own advice.
 		for _, p := range r.node.Status().Progress {
 			asked := p.ID == q.snapshotAsker && now-q.snapshotAskAt < r.timeoutMax()
 			isBehindAndReachable := p.State == raft.ProgressSnapshot && p.Silent < r.timeoutMax()

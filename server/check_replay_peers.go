@@ -13,18 +13,23 @@ import (
 
 // peerReplay protects the entries that a new build has executed after the last stored hash. It compares the state with a
 // peer that still runs the previous build. That cannot wait for the next automatic check, which may follow the last restart
-// of a rollout (design/upgrades.md#replays).
+// of a rollout (design/upgrades.md#replays). Later checks reopen the comparison if they show proof of a difference.
 type peerReplay struct {
 	r        *replica
 	stage    peerStage
-	previous uint64     // the previous build
+	previous uint64     // the last accepted build when this process started
 	last     raft.Index // the last entry to compare; until the replica has caught up, the end of its stored log
 	replayed raft.Index // the last of them that the previous build may have executed on this server
 
-	askAt    time.Duration
-	giveUpAt time.Duration
-	differs  raft.Index        // the index of a check in which the previous build had another state
-	held     apply.Observation // the latest hash, which is stored only after the comparison
+	confirmed raft.Index // the last entry after which the state is known to be that of an earlier build
+	hasPeer   bool       // a peer ran the predecessor at the latest check
+	isProven  bool       // the difference at differs is proof, unless a peer that has yet to report agrees
+
+	awaitedAt time.Duration // when the stage peersAwaited began
+	askAt     time.Duration
+	giveUpAt  time.Duration
+	differs   raft.Index        // the index of a check in which the previous build had another state
+	held      apply.Observation // the latest hash, which is stored only after the comparison
 
 	// checkBegan outlasts the list of recent checks. Each further request would extend the wait of all replicas, without an end.
 	checkBegan bool
@@ -45,14 +50,11 @@ const peerWaitTimeouts = 5
 
 func (p *peerReplay) isPending() bool { return p.stage != peersNotNeeded && p.stage != peersMissing }
 
-// begin starts the comparison if another build has written the record.
-func (p *peerReplay) begin(record *wire.ReplayRecord) {
-	p.previous, p.last = record.Build, p.r.tail.Next-1
-	if n := len(record.Hashes); p.previous == 0 && n > 0 {
-		p.previous = record.Hashes[n-1].Build
-	}
-	if p.previous != 0 && p.previous != p.r.checks.build {
-		p.stage = peersCatchingUp
+// begin starts the comparison if an earlier build has written the record.
+func (p *peerReplay) begin(restored raft.Index) {
+	p.previous, p.last = p.r.replay.acceptedBuild(), p.r.tail.Next-1
+	if p.r.replay.isEarlierBuild(p.previous) {
+		p.stage, p.confirmed = peersCatchingUp, restored
 	}
 }
 
@@ -60,7 +62,7 @@ func (p *peerReplay) turn(now time.Duration) {
 	r := p.r
 	switch {
 	case !p.isPending():
-	case r.replay.rejectsProgram():
+	case r.replay.stopsReplica(), r.replay.rejectsProgram() && !p.isProven:
 		p.end(peersNotNeeded)
 	case p.stage == peersCatchingUp:
 		if p.hasCaughtUp() {
@@ -93,16 +95,23 @@ func (p *peerReplay) deadline() time.Duration {
 func (p *peerReplay) finishObserving(now time.Duration, o apply.Observation) {
 	r := p.r
 	p.last, p.replayed = o.LastExecution, o.LastReplayed
+	// A peer may have stopped with this build, which only a check shows.
+	knowsOfDifference := slices.ContainsFunc(r.quarantine.differences, func(d Difference) bool { return d.AcrossBuilds })
 	switch {
 	case p.stage != peersObserving:
-	case p.last <= r.replay.agreed:
+	case p.last <= r.replay.agreed && !knowsOfDifference:
 		p.end(peersNotNeeded)
 	case r.checkLeader.isAlone():
 		p.end(peersMissing)
 	default:
-		p.stage, p.askAt = peersAwaited, max(now, r.checks.beginAt())
-		p.keepWaiting(p.askAt)
+		p.await(max(now, r.checks.beginAt()))
 	}
+}
+
+// await begins the wait for the peers, which asks for a check at the given time.
+func (p *peerReplay) await(from time.Duration) {
+	p.stage, p.awaitedAt, p.askAt = peersAwaited, from, from
+	p.keepWaiting(from)
 }
 
 // keepWaiting postpones the end of the wait, because a check is under way.
@@ -129,13 +138,44 @@ func (p *peerReplay) ask(now time.Duration) {
 // conclude looks for the previous build among the reports of a check. One such peer that agrees is enough, because
 // another may have diverged for its own reasons.
 func (p *peerReplay) conclude(check *wire.CheckRequest, own *wire.CheckReport, voters []raft.Member) {
-	if p.stage == peersNotNeeded || check.Index < p.last {
+	r := p.r
+	if !r.replay.enabled || own.Predecessor == 0 || r.replay.stopsReplica() {
 		return
 	}
-	agrees, differs := compare.WithBuild(p.previous, own, check.Reports)
-	p.differs = 0
-	if differs {
-		p.differs = check.Index
+	v := compare.WithPredecessor(own, check.Reports)
+	p.hasPeer, v.Proven = v.HasPeer, v.Proven && r.guard.acceptsProof()
+	if v.Agrees {
+		p.confirmed = max(p.confirmed, check.Index)
+	}
+	if v.OnlyEncoded {
+		r.guard.reportEncodedValues()
+	}
+	if peer := compare.RejectedBy(own, check.Reports); peer != 0 && !v.Proven && p.followsRejections() {
+		p.reject(wire.ReplayDifference{Last: check.Index, Proven: true, FoundBy: peer})
+		return
+	}
+	if v.Proven && p.stage != peersAwaited {
+		p.last, p.checkBegan = check.Index, false
+		p.await(r.now)
+	}
+	if p.stage != peersNotNeeded && check.Index >= p.last {
+		p.applyVerdict(v, check, voters)
+	}
+}
+
+// followsRejections reports whether a peer that has stopped with this build stops this replica too. That must not end the
+// service of a cluster that already runs the build everywhere.
+func (p *peerReplay) followsRejections() bool {
+	isStarting := !p.r.guard.hasServed
+	return (isStarting || p.hasPeer) && p.r.guard.acceptsProof()
+}
+
+func (p *peerReplay) applyVerdict(v compare.BuildVerdict, check *wire.CheckRequest, voters []raft.Member) {
+	switch {
+	case v.Differs:
+		p.differs, p.isProven = check.Index, v.Proven
+	case v.HasPeer || !p.isProven: // Proof outlasts the peer, which may be the next to get this build.
+		p.differs, p.isProven = 0, false
 	}
 	awaited := slices.ContainsFunc(voters, func(m raft.Member) bool {
 		report := compare.ReportOf(check.Reports, compare.ReplicaOf(m))
@@ -144,7 +184,7 @@ func (p *peerReplay) conclude(check *wire.CheckRequest, own *wire.CheckReport, v
 	hasStoppedWaiting := p.stage == peersMissing
 	hasAllAnswers := p.stage == peersAwaited && !awaited // A voter that has yet to report its hash may still agree.
 	switch {
-	case agrees:
+	case v.Agrees:
 		p.end(peersNotNeeded)
 	case hasStoppedWaiting || hasAllAnswers:
 		p.decide()
@@ -157,17 +197,19 @@ func (p *peerReplay) decide() {
 		p.end(peersMissing)
 		return
 	}
+	p.reject(wire.ReplayDifference{Last: p.differs, Proven: p.isProven})
+}
+
+// reject completes and records a difference from the predecessor.
+func (p *peerReplay) reject(d wire.ReplayDifference) {
 	r := p.r
-	r.replay.forget(func(h wire.CheckHash) bool { return h.Build == r.checks.build })
-	r.replay.changeFindings(func(f *wire.ReplayRecord) {
-		f.Build = p.previous
-		f.Difference = wire.ReplayDifference{
-			First: r.replay.agreed + 1, Last: p.differs, Build: r.checks.build, PreviousBuild: p.previous,
-			Saved: r.snapshots.newestIndex > r.replay.agreed,
-		}
-	})
+	d.First, d.PreviousBuild, d.Saved = min(p.confirmed+1, d.Last), r.replay.predecessor(), r.snapshots.newestIndex > p.confirmed
+	r.replay.rejectProgram(d)
 	p.end(peersNotNeeded)
 }
+
+// mayYetDiffer reports whether a peer with the predecessor may still show that the executed entries were wrong.
+func (p *peerReplay) mayYetDiffer() bool { return p.hasPeer && p.r.applied > p.confirmed }
 
 func (p *peerReplay) end(stage peerStage) {
 	if p.stage == stage {
@@ -175,6 +217,7 @@ func (p *peerReplay) end(stage peerStage) {
 	}
 	r, held := p.r, p.held
 	p.stage, p.held = stage, apply.Observation{}
+	p.differs, p.isProven = 0, false
 	r.replay.add(r.now, held)
 	note := p.unchecked()
 	if note != "" && r.group.ID != raft.DefaultGroup {
@@ -190,7 +233,7 @@ func (p *peerReplay) end(stage peerStage) {
 // unchecked names the entries that no peer has confirmed, or returns "". Entries that are new to this server need no
 // confirmation once the wait is over: any server that has executed them with the previous build compares them itself.
 func (p *peerReplay) unchecked() string {
-	isWaiting := p.stage == peersAwaited
+	isWaiting := p.stage == peersAwaited && p.last > p.r.replay.agreed
 	hasUnconfirmedReplay := p.stage == peersMissing && p.replayed > p.r.replay.agreed
 	if !isWaiting && !hasUnconfirmedReplay {
 		return ""

@@ -195,6 +195,7 @@ func (c *stateChecks) join(now time.Duration, request *wire.CheckRequest) {
 	c.own = append(c.own, own)
 	if request.Action == CheckDismiss {
 		c.r.quarantine.changeFindings(func(f *compare.Findings) { f.Dismissed, f.Restore = max(f.Dismissed, request.Index), 0 })
+		c.r.quarantine.setSplit(0)
 		c.r.replay.dismiss(request.Index)
 		c.r.upgrades.readiness.dismiss()
 	}
@@ -280,7 +281,7 @@ func (c *stateChecks) recordObservation(own *ownCheck, o apply.Observation) {
 	}
 	own.membership = c.r.withoutWitnesses(o.Membership)
 	report.Hashed, report.StateHash, report.Declared = o.Hashed, o.Hash, o.Declared
-	report.AttributeHash, report.Hidden = o.AttributeHash, o.Hidden
+	report.AttributeHash, report.Hidden, report.PlainHash = o.AttributeHash, o.Hidden, o.Plain
 	c.r.replay.rows.addToReport(own, o)
 	c.r.replay.early.addToReport(report, o)
 	if own.request.Action != "" {
@@ -310,6 +311,7 @@ func (c *stateChecks) sendReportIfReady(now time.Duration, own *ownCheck) {
 	report.Replica, report.Build, report.HashWaitNanos = c.self, c.build, int64(max(0, r.hashes.readyAt[hashForCheck]-now))
 	report.Dismissed, report.Replaced, report.Restore = f.Dismissed, f.Replaced, f.Restore
 	report.Quarantined, report.Released, report.ReplayFrom = f.Quarantine != 0, f.Released, f.ReplayFrom
+	report.Predecessor, report.Rejected = r.replay.predecessor(), r.guard.rejectedBuild()
 	for _, p := range f.Pairs {
 		if p.Results.Through != 0 {
 			report.Results = append(report.Results, wire.CheckPair{A: p.A, B: p.B, Results: p.Results})
@@ -368,7 +370,11 @@ func (c *stateChecks) conclude(check *wire.CheckRequest) {
 	c.r.replay.rows.conclude(check, report)
 	c.r.replay.panics.conclude(check.Index)
 	c.r.replay.peers.conclude(check, report, own.membership.Voters)
-	c.r.quarantine.applyVerdict(compare.VerdictFor(report, check.Reports, own.membership), check.Index)
+	c.r.guard.conclude(check, report, own.membership)
+	if c.r.guard.rejectedBuild() == 0 { // A stored quarantine would outlast the faulty build.
+		c.r.quarantine.applyVerdict(compare.VerdictFor(report, check.Reports, own.membership), check.Index)
+		c.r.quarantine.judgeSplit(check, own.membership)
+	}
 }
 
 // noteComplete marks a check as complete if the replica has compared the reports of all members.

@@ -88,6 +88,10 @@ func (s *stateReplacement) checkReplaceable(force bool) error {
 		return fmt.Errorf("%w: server %d had the same state as the leader at the latest check", ErrRejected, r.checks.self.Server)
 	case compare.LacksWritesOf(source, own, last.reports):
 		return losesWritesError(r.leader, r.checks.self.Server)
+	case source.Rejected != 0:
+		return fmt.Errorf("%w: the program of the leader, server %d, differs from the previous one: start the previous program on "+
+			"every server, and run `oarlock verify`", ErrRejected, r.leader)
+	case own.Rejected != 0 && !source.Quarantined: // The leader may be the only server that never had the faulty build.
 	case !compare.IsMajority(last.membership, last.reports, func(one *wire.CheckReport) bool { return compare.SameState(one, source) }):
 		var missing []raft.ServerID
 		for _, v := range slices.Concat(last.membership.Voters, last.membership.Outgoing) {

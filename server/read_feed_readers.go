@@ -53,7 +53,7 @@ func (f *feedReaders) refusal() error {
 	case !r.hasState() && !r.incoming.keepsOldState():
 		return fmt.Errorf("%w: this server is restoring the state of group %d", ErrNotReady, r.group.ID)
 	}
-	return r.applier.Refusal()
+	return r.applier.ReadRefusal()
 }
 
 // view returns the range of entries that the replica can serve to a reader at the given index.

@@ -282,9 +282,9 @@ func (p *pendingReads) dispatch() {
 	if len(p.confirmed) == 0 {
 		return
 	}
-	kept := p.confirmed[:0]
+	kept, isHeld := p.confirmed[:0], r.applier.Hold() != nil
 	for _, b := range p.confirmed {
-		if b.index >= r.nextToApply {
+		if b.index >= r.nextToApply || isHeld && p.keepsHeld(&b) {
 			kept = append(kept, b)
 			continue
 		}
@@ -314,6 +314,30 @@ func (p *pendingReads) dispatch() {
 	p.confirmed = kept
 }
 
+// keepsHeld reports whether a batch must wait for the end of a hold. It answers the barriers that need no state.
+func (p *pendingReads) keepsHeld(b *readBatch) bool {
+	if b.index <= p.r.applied {
+		b.queries = slices.DeleteFunc(b.queries, func(q query) bool {
+			if !q.readsState() {
+				p.r.answer(q.done, nil, nil)
+			}
+			return !q.readsState()
+		})
+	}
+	return len(b.queries) > 0
+}
+
+// expireHeld returns the held reads for which another server may do better, and reports whether any are left.
+func (p *pendingReads) expireHeld(now time.Duration, b *readBatch, hold error) (left bool) {
+	b.deadline = now + readTimeoutFactor*p.r.timeoutMax()
+	return p.refuse(b, func(q *query) error {
+		if q.inProcess {
+			return nil
+		}
+		return hold
+	})
+}
+
 // answerBarriers completes the barriers among qs, and returns the remaining queries.
 func (p *pendingReads) answerBarriers(qs []query) []query {
 	kept := qs[:0]
@@ -335,7 +359,7 @@ func (p *pendingReads) answerBarriers(qs []query) []query {
 // That read does expire, because the leader may lose leadership before it commits the index.
 func (p *pendingReads) turn(now time.Duration) {
 	r := p.r
-	kept := p.confirmed[:0]
+	kept, hold := p.confirmed[:0], r.applier.Hold()
 	for _, b := range p.confirmed {
 		if now >= b.deadline && r.role == raft.RoleLeader && b.index <= r.commit {
 			b.deadline = now + readTimeoutFactor*r.timeoutMax()
@@ -348,6 +372,11 @@ func (p *pendingReads) turn(now time.Duration) {
 			continue
 		case now < b.deadline:
 			kept = append(kept, b)
+			continue
+		case hold != nil && b.index < r.nextToApply:
+			if p.expireHeld(now, &b, hold) {
+				kept = append(kept, b)
+			}
 			continue
 		case b.index <= r.applied:
 			why = fmt.Errorf("%w: a snapshot is being restored", ErrBehind)

@@ -60,7 +60,8 @@ func (r *replica) listParts() []part {
 		&r.oversized,     // entries above the size limit
 		&r.inspection,    // the problems and the additional snapshots of a typed layer
 		&r.replay,        // compares replayed entries with the checks of earlier process runs
-		&r.wayBack,       // keeps the data that the previous program needs; follows the two parts that it reads
+		&r.guard,         // keeps a faulty release from answering callers; follows the replay checks
+		&r.wayBack,       // keeps the data that the previous program needs; follows the parts that it reads
 		&r.snapshots,     // follows execution, so that a snapshot includes this turn's entries
 		&r.outgoing,      // streams the state to members
 		&r.closing,       // follows snapshots, to see whether the snapshot for Close has started
@@ -108,6 +109,7 @@ type namedParts struct {
 	oversized     oversizedEntries
 	inspection    inspection
 	replay        replayChecks
+	guard         releaseGuard
 	wayBack       wayBack
 	snapshots     snapshotter
 	outgoing      outgoingStreams

@@ -24,7 +24,7 @@ func isBackground(p part) bool {
 	case *membershipChanges, *leadershipTransfers, *successorSearch, *witnessRules, *identityCheck,
 		*stateReplacement, *stateChecks, *checkLeader, *stateHashes, *quarantine, *replayChecks, *contradictions, *suspension,
 		*snapshotter, *closeSnapshot, *snapshotFetcher, *outgoingStreams, *logRetention, *spaceWatch,
-		*upgrades, *inspection, *wayBack, *lastBackup, *rollbacks,
+		*upgrades, *inspection, *releaseGuard, *wayBack, *lastBackup, *rollbacks,
 		*quietMode, *gateCheck, *inflightProposals, *saveQueue, *oversizedEntries, *feedReaders, *slowness:
 		return true
 	}

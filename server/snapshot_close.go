@@ -230,7 +230,8 @@ func (c *closeSnapshot) markLaterEntries(now time.Duration) {
 
 // startSnapshot starts the last snapshot if that is possible, and reports whether it has.
 func (c *closeSnapshot) startSnapshot(now time.Duration) bool {
-	if c.tried || c.r.applier.Rules().Level < 2 {
+	// After going back, the previous program must be able to execute the unconfirmed entries again.
+	if c.tried || c.r.applier.Rules().Level < 2 || c.r.replay.peers.mayYetDiffer() {
 		return false
 	}
 	c.tried = true

@@ -167,8 +167,10 @@ func (u *upgrades) expectsReport(now time.Duration, id raft.ServerID) bool {
 	return now < since+u.r.timeoutMax()
 }
 
-// hasLastingDoubt reports whether a member blocks the removal of an item, although it has finished comparing its replay.
+// hasLastingDoubt reports whether a member blocks the activation, although it has finished comparing its replay.
 func hasLastingDoubt(active wire.Rules, programs []memberProgram) bool {
-	compared := slices.DeleteFunc(slices.Clone(programs), func(p memberProgram) bool { return p.report.Comparing })
-	return len(removalBlockers(active, nextRules(active, programs), compared)) > 0
+	compared := slices.DeleteFunc(slices.Clone(programs), func(p memberProgram) bool {
+		return !p.report.Stopped && (p.report.Comparing || p.report.Uncompared)
+	})
+	return len(replayBlockers(active, nextRules(active, programs), compared)) > 0
 }

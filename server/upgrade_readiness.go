@@ -131,7 +131,7 @@ func (u *upgrades) ownObstacle() obstacle {
 		return obstacleNone
 	case r.stopErr != nil:
 		return obstacleStopped
-	case r.replay.rejectsProgram() || r.replay.rows.isMissing() || r.replay.panics.isInDoubt():
+	case r.replay.rejectsProgram(), r.replay.stopsReplica(), r.replay.rows.isMissing(), r.replay.panics.isInDoubt():
 		return obstacleReplayDiffers
 	case s.differsFromPrevious:
 		return obstacleBuildDiffers

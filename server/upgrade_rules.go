@@ -165,16 +165,30 @@ func upgradeBlockers(active wire.Rules, programs []memberProgram) (blockers []Up
 	return blockers
 }
 
-// removalBlockers returns the members that may need the previous program to rebuild their rows, if next removes a schema
-// item. After the removal, that program could no longer run (design/upgrades.md#the-way-back).
-func removalBlockers(active, next wire.Rules, programs []memberProgram) (blockers []UpgradeBlocker) {
+// replayBlockers returns the members that may still need the previous program, which can no longer run after the activation
+// of next. The removal of an item needs proof: a member may have replayed a move into a table without the old field
+// (design/upgrades.md#the-way-back).
+func replayBlockers(active, next wire.Rules, programs []memberProgram) (blockers []UpgradeBlocker) {
+	if next.Equal(active) {
+		return nil
+	}
 	isRemoved := func(item string) bool { return !hasItem(next.Schema, item) && !wire.IsNameItem(item) }
 	for _, p := range programs {
-		if p.report != nil && p.report.Doubted && slices.ContainsFunc(active.Schema, isRemoved) {
-			reason := "its replay differs from the previous program's or is not confirmed, so it may lack rows: if this lasts, start the " +
+		var reason string
+		switch {
+		case p.report == nil:
+			continue
+		case p.report.Doubted && slices.ContainsFunc(active.Schema, isRemoved):
+			reason = "its replay differs from the previous program's or is not confirmed, so it may lack rows: if this lasts, start the " +
 				"previous program and run `oarlock snapshot` before this release, or accept the state with `oarlock verify --dismiss`"
-			blockers = append(blockers, UpgradeBlocker{Server: p.id, Reason: reason})
+		case p.report.Stopped:
+			reason = "its state differs from the previous program's: start the previous program, and see `oarlock status`"
+		case p.report.Uncompared:
+			reason = obstacleTexts[obstacleComparing]
+		default:
+			continue
 		}
+		blockers = append(blockers, UpgradeBlocker{Server: p.id, Reason: reason})
 	}
 	return blockers
 }

@@ -67,7 +67,7 @@ func (a *admission) takeProposals(now time.Duration, in *inputs) {
 	r.quarantine.refuseProposals(in)
 	r.refuseProposalsWithoutState(in)
 	a.reviewNewCommands(now)
-	blocked := r.upgrades.awaitsRules()
+	blocked := a.isBlocked()
 	needsAdmission := r.applier.Admits() || blocked
 	hasEarlier := len(a.waiting) > 0 || len(a.ready.proposals) > 0 // New proposals must not overtake these.
 	direct := !needsAdmission && !hasEarlier && !r.upgrades.lacksActiveVersion()
@@ -102,6 +102,9 @@ func (a *admission) takeProposals(now time.Duration, in *inputs) {
 		a.ready.firstProposalAt = now // approximate: the arrival times of the remaining proposals are unknown
 	}
 }
+
+// isBlocked reports whether proposals must wait, because the rules or the state that would give their results are not settled.
+func (a *admission) isBlocked() bool { return a.r.upgrades.awaitsRules() || a.r.applier.Hold() != nil }
 
 // waitsForJob reports whether to delay the admitted proposals until the running admitJob ends, so that its proposals
 // join the same batch. A small batch waits for new commands from the previous batch's callers
@@ -240,7 +243,7 @@ func (a *admission) deadline() time.Duration {
 	switch {
 	case len(a.ready.proposals) > 0 && !a.holdsReady():
 		return r.now
-	case len(a.waiting) > 0 && a.job == nil && !r.upgrades.awaitsRules():
+	case len(a.waiting) > 0 && a.job == nil && !a.isBlocked():
 		return r.now
 	case a.probeAt != 0:
 		return min(a.probeAt, a.newCommands.deadline())

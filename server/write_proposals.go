@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -140,7 +141,7 @@ func (q *proposalQueue) drawSessionID(now time.Duration, p *proposal) {
 
 // checkProposable returns why the group accepts no proposals of this kind now, or nil.
 func (q *proposalQueue) checkProposable(p *proposal) error {
-	if err := q.r.identity.rivalError(); err != nil && p.Kind == raft.KindCommand {
+	if err := cmp.Or(q.r.identity.rivalError(), q.r.quarantine.splitRejection()); err != nil && p.Kind == raft.KindCommand {
 		return err
 	}
 	if p.needsDiskSpace() && q.r.node.ReadOnly() {

@@ -7,8 +7,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// ErrQuarantined means that a replica refuses a request because its state differs from that of the majority. It has no
-// wire code, so it is always combined with a second error that makes every client, old ones included, try another server.
+// ErrQuarantined means that a replica refuses a request because its state differs from that of the majority, or of the
+// previous program. It has no wire code, so it is always combined with a second error that makes every client, old ones
+// included, try another server.
 var ErrQuarantined = errors.New("this server is quarantined")
 
 // CheckAction selects what a requested state check does besides comparing the replicas.

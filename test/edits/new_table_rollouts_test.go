@@ -90,7 +90,7 @@ func TestASnapshotThatLacksRefusedCommandsIsReported(t *testing.T) {
 	})
 }
 
-func TestAQuarantinedServerWithTheRightStateWarnsOfItsReplacement(t *testing.T) {
+func TestAMajorityThatLacksWritesDoesNotQuarantineTheRightState(t *testing.T) {
 	withShop(t, 3, nil, func(t *testing.T, o *tableRollout) {
 		o.send(order)
 		require.NoError(t, o.Settle(t.Context()))
@@ -101,9 +101,10 @@ func TestAQuarantinedServerWithTheRightStateWarnsOfItsReplacement(t *testing.T) 
 			o.start(id, withEarlyIndex)
 		}
 		time.Sleep(checkTime)
-		require.True(t, o.statusOf(3).Checks.Quarantined)
-		require.Contains(t, strings.Join(o.Server(3).Status().Troubles, "\n"), "may have the only right state")
-		o.requireNoReplacement(3)
+		for _, id := range o.IDs() {
+			require.Equal(t, id != 3, o.statusOf(id).Checks.Quarantined, "server %d", id)
+		}
+		require.NotContains(t, o.problems(), "state replace")
 		o.goBack()
 		require.NotContains(t, o.problems(), "not active yet")
 	})

@@ -99,11 +99,15 @@ func (o *tableRollout) anyServer() raft.ServerID { return o.IDs()[o.random.IntN(
 
 func (o *tableRollout) send(kind string) {
 	o.lastID++
-	_, err := o.shop.propose(o.t.Context(), o.Client(), request{kind, o.lastID})
+	ctx, cancel := context.WithTimeout(o.t.Context(), 3*checkTime)
+	defer cancel()
+	_, err := o.shop.propose(ctx, o.Client(), request{kind, o.lastID})
 	o.t.Logf("%s %d: %v", kind, o.lastID, err)
 	switch {
 	case err == nil:
 		o.acknowledged[o.lastID] = kind
+	case ctx.Err() != nil: // Every running server has stopped serving.
+		require.ErrorContains(o.t, err, "start the previous program")
 	case kind == order:
 		require.ErrorContains(o.t, err, "not active yet")
 		o.refused[o.lastID] = kind
@@ -191,9 +195,16 @@ func (o *tableRollout) statusOf(id raft.ServerID) server.GroupStatus {
 // awaitChecks waits as `oarlock member wait` does. It returns the advice with which a server stops the rollout, or "".
 func (o *tableRollout) awaitChecks() (advice string) {
 	isReady := func() bool {
-		leader, err := o.Leader(o.t.Context())
-		require.NoError(o.t, err)
-		commit := o.statusOf(leader).Commit
+		var commit raft.Index
+		if serves := func(id raft.ServerID) bool { return !o.statusOf(id).Checks.Quarantined }; slices.ContainsFunc(o.IDs(), serves) {
+			ctx, cancel := context.WithTimeout(o.t.Context(), checkTime/4)
+			defer cancel()
+			leader, err := o.Leader(ctx)
+			if err != nil { // The last server that served may have just stopped.
+				return false
+			}
+			commit = o.statusOf(leader).Commit
+		}
 		return !slices.ContainsFunc(o.IDs(), func(id raft.ServerID) bool {
 			st := o.statusOf(id)
 			if st.Checks.ReplayDiffers != "" {

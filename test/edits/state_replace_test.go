@@ -2,6 +2,7 @@ package edits
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"testing"
 	"testing/synctest"
@@ -35,7 +36,8 @@ func (o *tableRollout) replaceStates() (hasReplaced bool) {
 	for _, id := range o.IDs() {
 		before := ordersOf(id)
 		if _, err := o.Server(id).ReplaceState(o.t.Context(), raft.DefaultGroup, false); err != nil {
-			require.ErrorIs(o.t, err, server.ErrRejected)
+			isStoppedLeader := errors.Is(err, server.ErrBusy) && o.statusOf(id).Checks.Quarantined
+			require.True(o.t, isStoppedLeader || errors.Is(err, server.ErrRejected), "%v", err)
 			continue
 		}
 		require.Subset(o.t, ordersOf(id), before, "server %d has lost an order", id)
@@ -56,6 +58,7 @@ func (o *tableRollout) requireNoReplacement(id raft.ServerID) {
 }
 
 // outvoteThirdServer gives the first two servers the faulty release, which refuses an acknowledged order in its replay.
+// They serve only because an operator accepts that.
 func (o *tableRollout) outvoteThirdServer() {
 	o.send(order)
 	require.NoError(o.t, o.Settle(o.t.Context()))
@@ -64,6 +67,8 @@ func (o *tableRollout) outvoteThirdServer() {
 		o.start(id, withEarlyIndex)
 		time.Sleep(checkTime)
 	}
+	o.dismiss()
+	time.Sleep(checkTime)
 	require.NoError(o.t, o.Client().TransferLeadership(o.t.Context(), 1))
 }
 

@@ -109,10 +109,20 @@ func (m *move) add(action string) {
 	m.propose(action, m.keys)
 }
 
-func (m *move) leader() *server.Server {
-	id, err := m.Leader(m.t.Context())
-	require.NoError(m.t, err)
-	return m.Server(id)
+// isStopped reports whether a server has proof that rows are lost, and so refuses commands.
+func (m *move) isStopped() bool {
+	return slices.ContainsFunc(m.IDs(), func(id raft.ServerID) bool {
+		status := m.Server(id).Status()
+		return status.Groups[0].Checks.Quarantined || strings.Contains(fmt.Sprint(status.Troubles), "rejects commands")
+	})
+}
+
+// putAndSettle adds a row, unless the release has stopped.
+func (m *move) putAndSettle() {
+	if !m.isStopped() {
+		m.add("put")
+		require.NoError(m.t, m.Settle(m.t.Context()))
+	}
 }
 
 func (m *move) snapshot() {
@@ -123,7 +133,7 @@ func (m *move) snapshot() {
 }
 
 func (m *move) dismiss() {
-	_, err := m.leader().Check(m.t.Context(), raft.DefaultGroup, server.CheckDismiss)
+	_, err := m.Client().Check(m.t.Context(), server.CheckDismiss)
 	require.NoError(m.t, err)
 	time.Sleep(checkTime)
 }
@@ -144,7 +154,7 @@ func (m *move) restart(ids, crashed []raft.ServerID) {
 }
 
 func (m *move) isMapActive() bool {
-	status, err := m.leader().Upgrade(m.t.Context(), raft.DefaultGroup, server.UpgradeShow)
+	status, err := m.Client().Upgrade(m.t.Context(), server.UpgradeShow)
 	require.NoError(m.t, err)
 	isActive := slices.ContainsFunc(status.PendingItems, func(c server.UpgradeChange) bool { return strings.HasPrefix(c.Item, "state.Old ") })
 	require.Equal(m.t, isActive, len(status.Blockers) > 0)
@@ -175,8 +185,7 @@ func (m *move) release(crashed []raft.ServerID) (isComparable bool) {
 	batches := slices.Collect(slices.Chunk(m.IDs(), []int{1, len(m.IDs())}[m.random.IntN(2)]))
 	isChecked := m.random.IntN(4) == 0
 	for _, batch := range batches {
-		m.add("put")
-		require.NoError(m.t, m.Settle(m.t.Context()))
+		m.putAndSettle()
 		if isChecked {
 			time.Sleep(checkTime)
 		}
@@ -191,7 +200,8 @@ func (m *move) run() {
 	isComparable := m.release(crashed)
 	if m.isMapActive() {
 		require.False(m.t, len(crashed) == 0 || hasSnapshot && isComparable, "a correct release waits")
-		m.add("put")
+		require.False(m.t, hasSnapshot && m.isStopped(), "a correct release has stopped a server")
+		m.putAndSettle()
 		if m.chance() {
 			m.restart(m.IDs(), crashed[m.random.IntN(2):])
 			require.True(m.t, hasSnapshot || m.isMapActive(), "a restart has ended the wait")

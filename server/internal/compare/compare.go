@@ -86,7 +86,7 @@ func SameState(a, b *wire.CheckReport) bool {
 // differentState reports whether two state hashes prove a difference.
 func differentState(a, b *wire.CheckReport) bool {
 	hashesDiffer := a.Hashed && b.Hashed && a.StateHash != b.StateHash
-	return hashesDiffer && hashAlike(a, b)
+	return hashesDiffer && hashAlike(a, b) && !AgreeAcrossBuilds(a, b)
 }
 
 // hashAlike reports whether two replicas compute the same hash for the same state. Different builds may not, unless a
@@ -94,22 +94,6 @@ func differentState(a, b *wire.CheckReport) bool {
 func hashAlike(a, b *wire.CheckReport) bool {
 	areBothDeclared := a.Declared && b.Declared
 	return a.Build == b.Build || areBothDeclared
-}
-
-// WithBuild compares a replica with those that run another build. It agrees if any of them has its state. It differs if
-// all of them have one other state: a build whose replicas diverge from each other proves nothing.
-func WithBuild(build uint64, own *wire.CheckReport, reports []wire.CheckReport) (agrees, differs bool) {
-	others := make(map[uint64]bool)
-	for i := range reports {
-		switch other := &reports[i]; {
-		case other.Build != build || other.Quarantined:
-		case SameState(own, other):
-			return true, false
-		case differentState(own, other):
-			others[other.StateHash] = true
-		}
-	}
-	return false, len(others) == 1 && !own.Quarantined
 }
 
 // AllAgree reports whether all members have equal hashes, and whether the check decides that. Two hashes that differ do, but
@@ -155,7 +139,8 @@ func compareStates(p *wire.CheckPair, check *wire.CheckRequest, a, b *wire.Check
 		// A quarantine proves a difference within one build, even if this replica has missed the check that found it.
 		isWithinBuild := a.Build == b.Build || a.Quarantined || b.Quarantined
 		wasWithinBuild := p.State.Through != 0 && !p.AcrossBuilds
-		p.AcrossBuilds = !isWithinBuild && !wasWithinBuild
+		hasFaultyBuild := a.Rejected != 0 || b.Rejected != 0
+		p.AcrossBuilds = hasFaultyBuild || !isWithinBuild && !wasWithinBuild
 		widen(&p.State, wire.CheckRange{After: p.StateAgreed, Through: check.Index, Latest: check.Index})
 	}
 }
@@ -229,7 +214,7 @@ const (
 
 // VerdictFor returns what a check means for the replica whose report is the first argument.
 func VerdictFor(own *wire.CheckReport, reports []wire.CheckReport, m raft.Membership) Verdict {
-	if !own.Hashed {
+	if !own.Hashed || own.Rejected != 0 {
 		return VerdictNone
 	}
 	for i := range reports {
@@ -240,6 +225,7 @@ func VerdictFor(own *wire.CheckReport, reports []wire.CheckReport, m raft.Member
 			if IsMajority(m, reports, func(r *wire.CheckReport) bool { return SameState(r, own) }) {
 				return VerdictAgrees
 			}
+		case other.AwaitsTable && LacksWritesOf(other, own, reports): // That replica is about to stop.
 		case IsMajority(m, reports, func(r *wire.CheckReport) bool { return SameState(r, other) && r.Build == own.Build }):
 			return VerdictMinority
 		}
@@ -248,12 +234,12 @@ func VerdictFor(own *wire.CheckReport, reports []wire.CheckReport, m raft.Member
 }
 
 // IsMajority reports whether the reports that satisfy ok come from a majority of all voters. During a joint membership,
-// they must be a majority of both sets.
+// they must be a majority of both sets. The replicas of a faulty build agree on the wrong state, so they do not count.
 func IsMajority(m raft.Membership, reports []wire.CheckReport, ok func(*wire.CheckReport) bool) bool {
 	for _, voters := range [][]raft.Member{m.Voters, m.Outgoing} {
 		count := 0
 		for _, v := range voters {
-			if r := ReportOf(reports, ReplicaOf(v)); r != nil && ok(r) {
+			if r := ReportOf(reports, ReplicaOf(v)); r != nil && r.Rejected == 0 && ok(r) {
 				count++
 			}
 		}
@@ -366,6 +352,10 @@ func (f *Findings) differenceText(d wire.Difference) string {
 	if f.HasRefusedWrites() {
 		return fmt.Sprintf("the state differs %s, first in %s: %s", who, entries, RefusedWritesAdvice)
 	}
+	if d.AcrossBuilds {
+		return fmt.Sprintf("the state differs %s, first in %s: a new program is the likely cause, so keep every state, and start the "+
+			"previous program on the servers that have the new one", who, entries)
+	}
 	return fmt.Sprintf("the state differs %s, first in %s: compare the states with `oarlock state save`, "+
 		"then correct the wrong one with `oarlock state replace ID`", who, entries)
 }
@@ -410,7 +400,7 @@ func (f *Findings) Result(check *wire.CheckRequest, m raft.Membership) wire.Chec
 			// The report describes the replica before this check's verdict.
 			entersQuarantine := v == VerdictMinority && !r.Released
 			staysQuarantined := v == VerdictNone && r.Quarantined
-			one.Quarantined = entersQuarantine || staysQuarantined
+			one.Quarantined = entersQuarantine || staysQuarantined || r.Rejected != 0
 			one.Outcome, one.Reason = outcomeOf(r, check.Reports, result.Differences, len(members))
 		}
 		result.Replicas = append(result.Replicas, one)
@@ -424,6 +414,8 @@ func outcomeOf(own *wire.CheckReport, reports []wire.CheckReport, differences []
 	switch {
 	case slices.ContainsFunc(differences, func(d wire.Difference) bool { return slices.Contains(d.Servers, own.Replica.Server) }):
 		return wire.OutcomeDiffers, ""
+	case own.Rejected != 0:
+		return wire.OutcomeDiffers, "a new program has differed from the previous one; see `oarlock status`"
 	case own.Missed != "":
 		return wire.OutcomeNotCompared, own.Missed
 	case members == 1:
@@ -479,7 +471,7 @@ func ComparedWith(a *wire.CheckReport, reports []wire.CheckReport) (set []*wire.
 	for i := range reports {
 		b := &reports[i]
 		isSameSnapshot := a.SnapshotHash != 0 && a.SnapshotHash == b.SnapshotHash
-		if a == b || SameState(a, b) || differentState(a, b) || isSameSnapshot {
+		if a == b || AgreeAcrossBuilds(a, b) || differentState(a, b) || isSameSnapshot {
 			set = append(set, b)
 		}
 	}

@@ -141,6 +141,15 @@ def _normalizer_of(t: Type) -> Any:
     return source.function("hash_state", "value, hasher, depth", _class_lines(source, t) if t.has_fields else _container_lines(source, t))
 
 
+def _normalizer_of_class(root: Type, cls: type, undeclared: set[type]) -> Any:
+    """Is like ``_normalizer_of``, and adds the class to ``undeclared`` if the schema does not describe it."""
+    if (t := type_of_class(root, cls)) is None:
+        return None
+    if not t.path:
+        undeclared.add(cls)
+    return _normalizer_of(t)
+
+
 @per_type
 def _positions_agree(root: Type) -> bool:
     """Reports whether an object has the same normal form and attributes at each position of its class."""
@@ -164,9 +173,14 @@ class GeneratedHasher(Hasher):
         self.unusual = 0  # It counts the values that a Writer must see.
         self.containers: dict[tuple[int, int, int], tuple[Any, bool, Any]] = {}
         self._defaults: dict[tuple[Type, int], bytes] = {}
-        self._normalizers: Callable[[type], Any] = functools.cache(lambda cls: (t := type_of_class(root, cls)) and _normalizer_of(t))
+        undeclared: set[type] = set()
+        self._generated_undeclared = undeclared
+        self._normalizers: Callable[[type], Any] = functools.cache(lambda cls: _normalizer_of_class(root, cls, undeclared))
         self._attribute_hashes: dict[str, set[int]] = collections.defaultdict(set)
         self._adds_attributes = _positions_agree(root)
+
+    def has_met_undeclared(self) -> bool:
+        return bool(self._generated_undeclared) or super().has_met_undeclared()
 
     def hash_attributes(self, state: Any, attributes: Iterable[Attribute]) -> int:
         """Includes the attributes that ``hash_fields`` has added."""

@@ -57,6 +57,10 @@ class Hasher:
         self._deepest = 0
         self.skipped: set[str] = set()  # The fields and attributes that a hash has left out.
 
+    def has_met_undeclared(self) -> bool:
+        """Reports whether a hash has covered an instance of a class whose fields no schema describes."""
+        return bool(self._subclasses)
+
     def hash_fields(self, state: Any, rest: Any) -> int:
         """Returns a hash of the fields, and of the plain value ``rest``."""
         fields = []

@@ -1,0 +1,63 @@
+package typed
+
+import "slices"
+
+// The plain hash is the state hash without the values that encode themselves. A correct release can change the hash of such a
+// value, so only the plain hash proves that two builds differ (design/faulty-releases.md#proof).
+
+// ownHashes has the results of the last Hash.
+type ownHashes struct{ state, plain uint64 }
+
+// plainFields returns the plain hash of the fields outside tables. h has just computed their hash, which is sum.
+func (s *State) plainFields(h *hasher, sum uint64) uint64 {
+	if !h.metEncoded {
+		return sum
+	}
+	plain := newHasher()
+	plain.encoder.plainAddresses, plain.skipsEncoded = h.encoder.plainAddresses, true
+	return plain.value(s.trees.state.root, s.root)
+}
+
+// encodedColumnsSum returns the share in Hash of the columns that depend on a value which encodes itself.
+func (s *State) encodedColumnsSum() (sum uint64) {
+	found := map[*column]bool{}
+	for _, t := range s.tables.tables {
+		if t.codec != nil {
+			findEncodedColumns(t.codec.root, t.codec.columns[0], false, found)
+		}
+	}
+	for c := range found {
+		sum += c.sum
+	}
+	return sum
+}
+
+// findEncodedColumns adds such columns at and below n, which belongs to the column in. The key of a map is part of the place
+// of everything below it.
+func findEncodedColumns(n *node, in *column, isBelowKey bool, found map[*column]bool) {
+	switch {
+	case n.numbered:
+		for _, f := range n.stored {
+			findEncodedColumns(f.node, f.column, isBelowKey, found)
+		}
+	case n.path != "" && n.elem != nil:
+		if n.key != nil && hasEncodedPart(n.key, map[*node]bool{}) {
+			isBelowKey = true
+		}
+		findEncodedColumns(n.elem, in, isBelowKey, found)
+	case hasEncodedPart(n, map[*node]bool{}):
+		found[in] = true
+	}
+	if isBelowKey {
+		found[in] = true
+	}
+}
+
+func hasEncodedPart(n *node, seen map[*node]bool) bool {
+	if n == nil || seen[n] || n.zeroEncoding != nil {
+		return false
+	}
+	seen[n] = true
+	inField := func(f *field) bool { return hasEncodedPart(f.node, seen) }
+	return n.paired || hasEncodedPart(n.key, seen) || hasEncodedPart(n.elem, seen) || slices.ContainsFunc(n.stored, inField)
+}

@@ -1,0 +1,494 @@
+package edits
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/bubble"
+	"github.com/oarlock/oarlock/internal/slowtest"
+	"github.com/oarlock/oarlock/internal/testcluster"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/server/servertest"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+var ledgerRollouts = flag.Int("edits.releases", 20, "number of rollouts of a faulty release, and of a correct one")
+
+// A ledgerRollout takes a ledger to another release and back. Its oracle is the set of acknowledged payments.
+type ledgerRollout struct {
+	*servertest.Cluster
+	t      *testing.T
+	random *rand.Rand
+	next   ledgerRelease
+	isNew  map[raft.ServerID]bool // the server runs next
+
+	sent         map[int]booking
+	acknowledged []int
+}
+
+func startLedger(t *testing.T, random *rand.Rand, servers int, next ledgerRelease) *ledgerRollout {
+	t.Log("the release:", next.name)
+	o := &ledgerRollout{t: t, random: random, next: next, isNew: map[raft.ServerID]bool{}, sent: map[int]booking{}}
+	o.Cluster = servertest.Start(t, servertest.Options{
+		Servers: servers, Seed: random.Uint64(),
+		Machine: func(id raft.ServerID) statemachine.StateMachine {
+			if o.isNew[id] {
+				return buildOf(o.next.new(), 2, 0)
+			}
+			return buildOf(firstLedger.new(), 1, 0)
+		},
+	})
+	time.Sleep(checkTime) // A restart during the bootstrap would leave the group without a schema.
+	return o
+}
+
+func withLedger(t *testing.T, servers int, next ledgerRelease, test func(*testing.T, *ledgerRollout)) {
+	t.Helper()
+	bubble.Test(t, func(t *testing.T) { test(t, startLedger(t, rand.New(rand.NewPCG(1, 1)), servers, next)) })
+}
+
+func (o *ledgerRollout) oneIn(n int) bool { return o.random.IntN(n) == 0 }
+
+func (o *ledgerRollout) shuffled() []raft.ServerID {
+	ids := o.IDs()
+	o.random.Shuffle(len(ids), func(i, j int) { ids[i], ids[j] = ids[j], ids[i] })
+	return ids
+}
+
+func (o *ledgerRollout) limited() context.Context {
+	ctx, cancel := context.WithTimeout(o.t.Context(), checkTime)
+	o.t.Cleanup(cancel)
+	return ctx
+}
+
+// pay sends a payment, and returns its result.
+func (o *ledgerRollout) pay(hasFee bool) (booked, error) {
+	b := booking{ID: len(o.sent) + 1, Amount: 10 + o.random.IntN(90), HasFee: hasFee}
+	o.sent[b.ID] = b
+	got, err := ledgerCalls.Propose(o.limited(), o.Client(), b)
+	o.t.Logf("%+v: %v", b, err)
+	if err == nil {
+		o.acknowledged = append(o.acknowledged, b.ID)
+	}
+	return got, err
+}
+
+func (o *ledgerRollout) mustPay(hasFee bool) {
+	got, err := o.pay(hasFee)
+	require.NoError(o.t, err)
+	o.requireRight(got, "a payment")
+}
+
+// requireRight compares an answer with the oracle. A payment that has failed may have been executed.
+func (o *ledgerRollout) requireRight(got booked, who any) {
+	o.t.Helper()
+	for id, amount := range got {
+		require.Equal(o.t, o.sent[id].net(), amount, "%v: the payment %d", who, id)
+	}
+	for _, id := range o.acknowledged {
+		require.Contains(o.t, got, id, "%v: a payment is missing", who)
+	}
+}
+
+// linearizable reads the state of one server, and waits for a leader as a node does.
+type linearizable struct{ server *server.Server }
+
+func (l linearizable) Query(ctx context.Context, query []byte, _ ...oarlock.Consistency) ([]byte, error) {
+	for ; ; time.Sleep(10 * time.Millisecond) {
+		answer, err := l.server.Query(ctx, raft.DefaultGroup, query)
+		if err == nil || errors.Is(err, server.ErrQuarantined) || ctx.Err() != nil {
+			return answer, err
+		}
+	}
+}
+
+// serves reports whether a server answers a read. It requires the right answer, or a refusal that names the way back.
+func (o *ledgerRollout) serves(id raft.ServerID) bool {
+	o.t.Helper()
+	got, err := readLedger.Ask(o.limited(), linearizable{o.Server(id)}, true)
+	if err != nil {
+		require.ErrorIs(o.t, err, server.ErrQuarantined, "server %d", id)
+		require.Regexp(o.t, "start the previous program|its snapshot may have that state", err.Error())
+		_, err = readLedger.Ask(o.limited(), replicaOf{o.Server(id)}, true)
+		require.ErrorIs(o.t, err, server.ErrQuarantined, "a stale read of server %d", id)
+		return false
+	}
+	o.requireRight(got, id)
+	return true
+}
+
+func (o *ledgerRollout) stop(id raft.ServerID, crashes bool) {
+	o.t.Logf("server %d stops; by a crash: %v", id, crashes)
+	if crashes {
+		require.NoError(o.t, o.Crash(id))
+	} else {
+		require.NoError(o.t, o.Stop(id))
+	}
+}
+
+func (o *ledgerRollout) start(id raft.ServerID, isNew bool) {
+	o.t.Logf("server %d starts; with the new program: %v", id, isNew)
+	o.isNew[id] = isNew
+	require.NoError(o.t, o.Start(id))
+}
+
+func (o *ledgerRollout) restart(id raft.ServerID, crashes, isNew bool) {
+	o.stop(id, crashes)
+	o.start(id, isNew)
+}
+
+func (o *ledgerRollout) upgrade(action client.UpgradeAction) client.UpgradeStatus {
+	status, err := o.Client().Upgrade(o.limited(), action)
+	require.NoError(o.t, err)
+	return status
+}
+
+func (o *ledgerRollout) isActivated() bool {
+	status := o.upgrade(client.UpgradeShow)
+	return status.Version > 1 || status.SchemaItems > len(firstLedger.new().(layer).Schema())
+}
+
+func (o *ledgerRollout) check(action client.CheckAction) client.CheckResult {
+	result, err := o.Client().Check(o.limited(), action)
+	require.NoError(o.t, err)
+	return result
+}
+
+func (o *ledgerRollout) isStopped(id raft.ServerID) bool {
+	return o.Server(id).Status().Groups[0].Checks.Quarantined
+}
+
+func (o *ledgerRollout) problems() string {
+	var all []string
+	for _, id := range o.IDs() {
+		all = append(all, o.Server(id).Status().Troubles...)
+	}
+	return strings.Join(all, "\n")
+}
+
+// exposeAtOnce gives all servers the faulty release, after a crash that leaves a hashed payment to replay.
+func (o *ledgerRollout) exposeAtOnce() {
+	o.mustPay(true)
+	time.Sleep(checkTime)
+	for _, id := range o.IDs() {
+		o.stop(id, true)
+	}
+	for _, id := range o.IDs() {
+		o.start(id, true)
+	}
+	_, err := o.pay(false)
+	require.ErrorContains(o.t, err, "start the previous program")
+	for _, id := range o.IDs() {
+		require.False(o.t, o.serves(id))
+	}
+}
+
+// exposeInRollout gives one server after another the faulty release, whatever they report. Before the last restart, a payment
+// with a fee reaches the new program: in a replay, while a server is down, or later.
+func (o *ledgerRollout) exposeInRollout() {
+	ids, hasEvidence := o.shuffled(), false
+	for i, id := range ids {
+		if i == 0 && o.oneIn(2) {
+			o.mustPay(true)
+			time.Sleep(time.Duration(o.random.IntN(2)) * checkTime)
+		}
+		o.stop(id, o.oneIn(2))
+		if i == 0 && o.oneIn(3) {
+			o.mustPay(true)
+		}
+		o.start(id, true)
+		require.False(o.t, o.serves(id) && hasEvidence, "server %d serves, although another has stopped with its program", id)
+		mustExpose := i == len(ids)-2 || o.oneIn(2)
+		if !slices.ContainsFunc(ids, o.isStopped) && mustExpose {
+			_, _ = o.pay(true) // Nothing can know yet that this result is wrong.
+			o.disturbBeforeCheck(id)
+			time.Sleep(checkTime)
+			require.True(o.t, o.isStopped(id), "server %d has not noticed its difference", id)
+		}
+		time.Sleep(time.Second)
+		hasEvidence = slices.ContainsFunc(ids, o.isStopped)
+		o.requireNoWrongAnswer(hasEvidence, i < len(ids)-1)
+	}
+}
+
+func (o *ledgerRollout) disturbBeforeCheck(id raft.ServerID) {
+	switch o.random.IntN(4) {
+	case 0:
+		o.restart(id, o.oneIn(2), true)
+	case 1:
+		time.Sleep(100 * time.Millisecond)
+		if err := o.Server(id).TakeSnapshot(o.limited(), raft.DefaultGroup); err != nil {
+			require.ErrorIs(o.t, err, server.ErrQuarantined)
+		}
+	}
+}
+
+func (o *ledgerRollout) requireNoWrongAnswer(hasEvidence, hasPreviousProgram bool) {
+	if hasPreviousProgram {
+		o.mustPay(hasEvidence)
+	} else {
+		_, err := o.pay(true)
+		require.ErrorContains(o.t, err, "start the previous program")
+	}
+	for _, id := range o.IDs() {
+		require.Equal(o.t, !hasEvidence || !o.isNew[id], o.serves(id), "server %d", id)
+	}
+}
+
+// goBack follows the advice of the servers.
+func (o *ledgerRollout) goBack() (hasReplaced bool) {
+	for _, id := range o.shuffled() {
+		o.restart(id, o.oneIn(2), false)
+		time.Sleep(time.Duration(o.random.IntN(2)) * checkTime)
+	}
+	time.Sleep(checkTime)
+	o.check(client.CheckNow)
+	for _, id := range o.IDs() {
+		if !o.serves(id) {
+			require.Contains(o.t, o.problems(), fmt.Sprintf("`oarlock state replace %d`", id))
+			_, err := o.Client().ReplaceState(o.limited(), id, false)
+			require.NoError(o.t, err)
+			hasReplaced = true
+		}
+	}
+	o.mustPay(true)
+	o.requireAllServe()
+	require.NotContains(o.t, o.problems(), "this program", "the previous program is blamed")
+	return hasReplaced
+}
+
+func (o *ledgerRollout) requireAllServe() {
+	o.t.Helper()
+	for _, id := range o.IDs() {
+		require.True(o.t, o.serves(id), "server %d: %s", id, o.problems())
+	}
+}
+
+func (o *ledgerRollout) runFaulty() (outcome string) {
+	o.mustPay(false)
+	time.Sleep(time.Second) // The servers record their build.
+	isHeld := o.oneIn(2)
+	if isHeld {
+		o.upgrade(client.UpgradeHold)
+	}
+	if len(o.IDs()) == 1 || o.oneIn(5) {
+		o.exposeAtOnce()
+	} else {
+		o.exposeInRollout()
+	}
+	require.NotContains(o.t, o.problems(), "state replace")
+	if isHeld {
+		o.upgrade(client.UpgradeRelease)
+	}
+	o.restart(o.shuffled()[0], o.oneIn(2), true)
+	time.Sleep(checkTime)
+	o.requireNoWrongAnswer(true, false)
+	require.False(o.t, o.isActivated())
+	if o.goBack() {
+		return "replaced a state"
+	}
+	return "went back"
+}
+
+// runCorrect rolls a correct release out, and sometimes takes a server back. Every call must succeed.
+func (o *ledgerRollout) runCorrect() (outcome string) {
+	step := func(id raft.ServerID, isNew bool) {
+		o.stop(id, o.oneIn(2))
+		if len(o.IDs()) > 1 && o.oneIn(2) {
+			o.mustPay(o.oneIn(2))
+		}
+		o.start(id, isNew)
+		o.requireAllServe()
+		_, err := ledgerCalls.Propose(o.limited(), o.Client(), booking{})
+		require.ErrorContains(o.t, err, "amount")
+		o.mustPay(o.oneIn(2))
+		time.Sleep(time.Duration(o.random.IntN(2)) * checkTime)
+		for _, each := range o.IDs() {
+			require.Empty(o.t, o.Server(each).Status().Groups[0].Checks.ReplayDiffers)
+		}
+		require.Empty(o.t, o.problems())
+	}
+	o.mustPay(true)
+	time.Sleep(time.Second)
+	isHeld := o.oneIn(2)
+	if isHeld {
+		o.upgrade(client.UpgradeHold)
+	}
+	for i, id := range o.shuffled() {
+		step(id, true)
+		if mayGoBack := isHeld || i < len(o.IDs())-1; mayGoBack && o.oneIn(2) {
+			step(id, false)
+			step(id, true)
+		}
+	}
+	if isHeld {
+		o.upgrade(client.UpgradeRelease)
+	}
+	require.True(o.t, o.isActivated(), "a correct release waits: %v", o.upgrade(client.UpgradeShow).Blockers)
+	require.True(o.t, o.check(client.CheckNow).Agrees())
+	return "activated"
+}
+
+func runLedgers(t *testing.T, seed uint64, releases []ledgerRelease, run func(*ledgerRollout) string) {
+	outcomes := map[string]int{}
+	for i := range *ledgerRollouts {
+		t.Run(fmt.Sprint(i), func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
+				servers := []int{3, 1, 3}[i%3]
+				outcomes[run(startLedger(t, rand.New(rand.NewPCG(seed, uint64(i))), servers, releases[i%len(releases)]))]++
+			})
+		})
+	}
+	t.Log(outcomes)
+}
+
+func TestAFaultyReleaseGivesNoWrongAnswerAfterItsFirstEvidence(t *testing.T) {
+	slowtest.Mark(t)
+	runLedgers(t, testcluster.Seed(t), faultyLedgers, (*ledgerRollout).runFaulty)
+}
+
+func TestACorrectReleaseNeitherStopsAReplicaNorWaitsForAnOperator(t *testing.T) {
+	slowtest.Mark(t)
+	runLedgers(t, testcluster.Seed(t), correctLedgers, (*ledgerRollout).runCorrect)
+}
+
+func TestOnlyADismissalLetsAFaultyReleaseServe(t *testing.T) {
+	withLedger(t, 3, faultyLedgers[0], func(t *testing.T, o *ledgerRollout) {
+		o.exposeAtOnce()
+		require.False(t, o.check(client.CheckNow).Agrees())
+		require.ErrorContains(t, o.Client().ReleaseQuarantine(o.limited(), 1), "verify --dismiss")
+		require.True(t, o.check(client.CheckDismiss).Agrees())
+		o.restart(1, true, true)
+		_, err := o.pay(true)
+		require.NoError(t, err)
+		time.Sleep(checkTime)
+		require.Empty(t, o.problems())
+		require.True(t, o.isActivated())
+	})
+}
+
+func TestGoingBackFromAReleaseThatNeverServedLeavesNoReport(t *testing.T) {
+	withLedger(t, 1, faultyLedgers[0], func(t *testing.T, o *ledgerRollout) {
+		o.exposeAtOnce()
+		o.goBack()
+		require.Empty(t, o.problems())
+	})
+}
+
+func TestGoingBackIsNotRefusedByTheHashesOfTheLaterProgram(t *testing.T) {
+	withLedger(t, 1, faultyLedgers[0], func(t *testing.T, o *ledgerRollout) {
+		o.mustPay(false)
+		o.upgrade(client.UpgradeHold)
+		o.restart(1, false, true)
+		_, err := o.pay(true)
+		require.NoError(t, err)
+		time.Sleep(checkTime)
+		o.restart(1, true, false)
+		o.requireAllServe()
+		require.Contains(t, o.problems(), "a program that ran on this server")
+	})
+}
+
+func TestANewProgramServesIfNoPeerAnswers(t *testing.T) {
+	withLedger(t, 3, correctLedgers[0], func(t *testing.T, o *ledgerRollout) {
+		o.mustPay(true)
+		time.Sleep(time.Second)
+		o.mustPay(true)
+		for _, id := range o.IDs() {
+			o.stop(id, id != 1)
+		}
+		o.start(1, true)
+		time.Sleep(time.Millisecond)
+		_, err := readLedger.Ask(o.limited(), replicaOf{o.Server(1)}, true)
+		require.NoError(t, err, "a stale read needs no leader")
+		o.start(2, true)
+		require.True(t, o.serves(2))
+		o.mustPay(true)
+	})
+}
+
+// startSplitting starts servers whose command stores a value that depends on the server.
+func startSplitting(t *testing.T, servers int, valueOf func(raft.ServerID) int, keepsLevel bool) *ledgerRollout {
+	o := &ledgerRollout{t: t, random: rand.New(rand.NewPCG(1, 1)), isNew: map[raft.ServerID]bool{}, sent: map[int]booking{}}
+	o.Cluster = servertest.Start(t, servertest.Options{
+		Servers:   servers,
+		Configure: func(_ raft.ServerID, all *server.Options) { all.Group.InternalKeepsLevel = keepsLevel },
+		Machine: func(id raft.ServerID) statemachine.StateMachine {
+			m := oarlock.NewModel(newLedger[stamp](), func(l *ledger[stamp], e oarlock.Entry, b booking) (booked, error) {
+				if b.HasFee {
+					l.Fees[b.ID] = valueOf(id)
+				}
+				return bookFirst(l, e, b)
+			})
+			return ledgerReleaseOf("", m, func(l *ledger[stamp]) booked { return l.Booked }).new()
+		},
+	})
+	time.Sleep(checkTime)
+	return o
+}
+
+func TestAGroupWithoutAMajorityForOneStateRejectsCommandsUntilOneIsChosen(t *testing.T) {
+	for _, servers := range []int{2, 3} {
+		bubble.Test(t, func(t *testing.T) {
+			o := startSplitting(t, servers, func(id raft.ServerID) int { return int(id) }, false)
+			o.mustPay(true)
+			time.Sleep(checkTime)
+			for _, id := range o.IDs() {
+				_, err := o.pay(false)
+				require.ErrorIs(t, err, client.ErrRejected)
+				require.ErrorContains(t, err, "oarlock state replace ID --force")
+				o.restart(id, true, false)
+			}
+			o.check(client.CheckDismiss)
+			_, err := o.pay(false)
+			require.ErrorIs(t, err, client.ErrRejected)
+			o.requireAllServe()
+
+			require.NoError(t, o.Client().TransferLeadership(o.limited(), 1))
+			_, err = o.Client().ReplaceState(o.limited(), 2, true)
+			require.NoError(t, err)
+			o.check(client.CheckNow)
+			o.mustPay(false)
+			require.NotContains(t, o.problems(), "rejects commands")
+		})
+	}
+}
+
+func TestCommandsContinueIfASplitIsNotProven(t *testing.T) {
+	own, one := func(id raft.ServerID) int { return int(id) }, func(id raft.ServerID) int { return int(id) / 3 }
+	for name, start := range map[string]func(*testing.T) *ledgerRollout{
+		"a majority agrees": func(t *testing.T) *ledgerRollout { return startSplitting(t, 3, one, false) },
+		"a voter is down": func(t *testing.T) *ledgerRollout {
+			o := startSplitting(t, 3, own, false)
+			o.stop(3, false)
+			return o
+		},
+		"the level is lower": func(t *testing.T) *ledgerRollout {
+			o := startSplitting(t, 3, own, true)
+			o.upgrade(client.UpgradeLevel2)
+			return o
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
+				o := start(t)
+				o.mustPay(true)
+				time.Sleep(checkTime)
+				require.NotEmpty(t, o.check(client.CheckNow).Differences)
+				o.mustPay(false)
+			})
+		})
+	}
+}
