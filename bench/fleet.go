@@ -16,7 +16,7 @@ import (
 )
 
 // The fleet is an application with many records. Its second release adds the field Place to each record, as
-// docs/build/upgrade-application.md teaches. bindings/fleet.py does the same in Python.
+// docs/build/releases.md teaches. bindings/fleet.py does the same in Python.
 type (
 	fleet[D any] struct{ Devices map[string]D }
 

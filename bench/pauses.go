@@ -192,7 +192,7 @@ func (p *pauses) freeze(leader int) error {
 	return process.Signal(syscall.SIGCONT)
 }
 
-// rollOut follows docs/build/upgrade-application.md. The caller has the new release from the first restart on.
+// rollOut follows docs/build/releases.md. The caller has the new release from the first restart on.
 func (p *pauses) rollOut() error {
 	schemaItems, err := p.upgrade(client.UpgradeHold, 0)
 	if err = cmp.Or(err, p.caller.finish()); err != nil {

@@ -38,7 +38,7 @@ func TestCommandsOfTheUpgradePagePrintWhatThePageShows(t *testing.T) {
 		out, err := exec.Command("go", "build", "-o", filepath.Join(programs, "bank-"+version), "../../examples/upgrade/"+version).CombinedOutput()
 		require.NoError(t, err, "%s", out)
 	}
-	blocks := shellBlock.FindAllStringSubmatch(readPage(t, "operate/upgrades", port)+readPage(t, "build/upgrade-application", port), -1)
+	blocks := shellBlock.FindAllStringSubmatch(readPage(t, "operate/upgrades", port)+readPage(t, "build/releases", port), -1)
 	require.NotEmpty(t, blocks)
 	setup := fmt.Sprintf("PATH='%s':$PATH port=%d\n", programs, port)
 	// The bank is a Model, so its saved state must also be readable as text.

@@ -26,7 +26,7 @@ type Options struct {
 	// deleted or expires, return statemachine.NotYet(string(key)): every key is a topic.
 	Query func(view *View, query []byte) (result []byte, err error)
 	// Migrations lets a later release of the application change its data or its behaviour
-	// (docs/build/upgrade-application.md). The first function converts version 1 to version 2, and so on. Each runs once, as one
+	// (docs/build/releases.md). The first function converts version 1 to version 2, and so on. Each runs once, as one
 	// transaction, once every server runs a release that includes it. An error stops the replica. So do writes of more
 	// than 4 GiB. Never remove a function from the list.
 	Migrations []func(tx *Tx) error

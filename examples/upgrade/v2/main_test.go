@@ -15,7 +15,7 @@ import (
 )
 
 func TestPageShowsThisCode(t *testing.T) {
-	exampletest.RequirePageShows(t, "../../../docs/build/upgrade-application.md", "main.go")
+	exampletest.RequirePageShows(t, "../../../docs/build/releases.md", "main.go")
 }
 
 func TestNoDepositFailsDuringTheRollout(t *testing.T) {
