@@ -360,6 +360,7 @@ def test_a_cached_property_in_a_slot_is_neither_computed_nor_stored(container: A
     assert b"total" not in client.snapshot()
 
 
+@pytest.mark.skipif("total" not in Basket.__annotations__, reason="attrs copies no annotation in this Python, so the property never was a field")
 def test_a_group_that_has_a_cached_property_as_a_field_opens_with_the_mark_or_drops_it() -> None:
     client = OneReplica(holder(list[Basket], [], unchecked=["Basket.total"]), "level 3")
     assert "state.Value[] field=Total" in client.replica.schema()

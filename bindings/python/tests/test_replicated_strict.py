@@ -78,11 +78,11 @@ def test_a_new_cluster_keeps_an_unchanged_attribute_through_a_release(load: Any)
 
 def test_a_class_that_a_new_cluster_refuses_still_runs_on_imported_data(load: Any, tmp_path: Path) -> None:
     kind = till(load, "self.limit = iter([])")
-    options = oarlock.NodeOptions(tmp_path / "data", cluster="till", members={1: f"127.0.0.1:{free_ports(1)}"})
+    options = oarlock.NodeOptions(tmp_path / "new" / "data", cluster="till", members={1: f"127.0.0.1:{free_ports(1)}"})
     with pytest.raises(oarlock.Error, match=r'Till\.limit.*unchecked=\["limit"\]'), oarlock.serve(kind, options, 1, timeout=TIMEOUT):
         pass
     oarlock.backup_machine(tmp_path / "backup", kind())
-    options = oarlock.NodeOptions(tmp_path / "imported", cluster="till", address=f"127.0.0.1:{free_ports(1)}")
+    options = oarlock.NodeOptions(tmp_path / "imported" / "data", cluster="till", address=f"127.0.0.1:{free_ports(1)}")
     with oarlock.Node(options, 1, oarlock.Replica(kind)).create_from_backup(tmp_path / "backup") as node:
         with oarlock.connect(kind, node, timeout=TIMEOUT) as proxy:
             assert "iterator" in proxy.show()
