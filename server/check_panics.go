@@ -3,6 +3,7 @@ package server
 import (
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/oarlock/oarlock/raft"
@@ -12,7 +13,8 @@ import (
 // build has completed them (design/transactions.md#panics).
 type panicCheck struct {
 	r     *replica
-	count uint64 // the panics that were reported
+	count uint64     // the panics that were reported
+	last  raft.Index // the entry of the last of them
 
 	dismissed               raft.Index
 	isListed, isDoubtListed bool
@@ -22,12 +24,12 @@ type panicCheck struct {
 	quietUntil time.Duration // keeps a stream of panics from causing a stream of checks
 }
 
-// panicLogGap is the time between two stacks in the log, for all groups of a server.
+// panicLogGap is the time between two stacks of one bug in the log, for all groups of a server.
 const panicLogGap = time.Minute
 
 // errUndonePanic names no group and no place, so that the status shows the panics of all shards once.
 var errUndonePanic = errors.New("a command or timer has hit a bug in the application, and was undone; the log has the stack; " +
-	"release a correction that returns an error there, or that has a new version; `oarlock verify --dismiss` ends this report")
+	"correct it as \"A bug in a command\" in docs/go/tables.md says; `oarlock verify --dismiss` ends this report")
 
 func (p *panicCheck) turn(now time.Duration) {
 	r := p.r
@@ -36,10 +38,12 @@ func (p *panicCheck) turn(now time.Duration) {
 		return
 	}
 	if found.Count != p.count {
-		p.count = found.Count
-		if r.shared.mayLogPanic(now) {
-			r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("entry %d was undone: %w", found.Last, found.Err)})
+		for _, bug := range found.Bugs {
+			if bug.Index > p.last && r.shared.panicLog.allows(bug.Place, now) {
+				r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("entry %d was undone: %w", bug.Index, bug.Err)})
+			}
 		}
+		p.count, p.last = found.Count, found.Last
 		if !p.isListed && found.Last > p.dismissed {
 			p.list(errUndonePanic)
 		}
@@ -60,10 +64,24 @@ func (p *panicCheck) list(problem error) {
 	p.r.setProblem(fmt.Sprintf("panics in group %d", p.r.group.ID), problem)
 }
 
-// mayLogPanic reports whether the server may log a stack now, and if so, starts the next pause.
-func (s *shared) mayLogPanic(now time.Duration) bool {
-	free := s.panicLogAt.Load()
-	return now >= time.Duration(free) && s.panicLogAt.CompareAndSwap(free, int64(now+panicLogGap))
+// panicLog limits the stacks that a server logs. It grows only with the places in the application's code.
+type panicLog struct {
+	mu     sync.Mutex
+	nextAt map[string]time.Duration
+}
+
+// allows reports whether the server may log a panic at a place now, and if so, starts the next pause.
+func (l *panicLog) allows(place string, now time.Duration) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if now < l.nextAt[place] {
+		return false
+	}
+	if l.nextAt == nil {
+		l.nextAt = map[string]time.Duration{}
+	}
+	l.nextAt[place] = now + panicLogGap
+	return true
 }
 
 // deadline returns when the replica asks for the check that must follow a panic. It shows whether all servers have had it.

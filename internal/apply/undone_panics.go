@@ -1,8 +1,10 @@
 package apply
 
 import (
+	"slices"
 	"sync/atomic"
 
+	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -17,10 +19,17 @@ type PanicSurvivor interface {
 type UndonePanics struct {
 	Count uint64
 	Last  raft.Index
-	Err   error // the panic in the entry Last, with its stack
+	Bugs  []UndoneBug // one for each place in the code
 	// LastReplayed is like Last, for the entries that another build may have executed: see SetReplayEnd. It is zero if the
 	// state was replaced since.
 	LastReplayed raft.Index
+}
+
+// UndoneBug is the latest panic at one place in the application's code.
+type UndoneBug struct {
+	Place string
+	Index raft.Index
+	Err   error // has the stack
 }
 
 type panicWatch struct {
@@ -48,7 +57,9 @@ func (a *Applier) findPanic() {
 
 func (a *Applier) recordPanic(err error) {
 	found := a.UndonePanics()
-	found.Count, found.Last, found.Err = found.Count+1, a.index, err
+	found.Count, found.Last = found.Count+1, a.index
+	bug := UndoneBug{panics.Place(err), a.index, err}
+	found.Bugs = append(slices.DeleteFunc(slices.Clone(found.Bugs), func(b UndoneBug) bool { return b.Place == bug.Place }), bug)
 	if a.index <= a.checks.replayEnd {
 		found.LastReplayed = a.index
 	}

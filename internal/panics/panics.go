@@ -57,6 +57,14 @@ func (e *panicError) Error() string {
 	return text
 }
 
+// Place returns the function and the line of a recovered panic, or "" if err has none.
+func Place(err error) string {
+	if e, ok := errors.AsType[*panicError](err); ok && len(e.frames) > 0 {
+		return formatFrame(e.frames[0])
+	}
+	return ""
+}
+
 // Happened reports whether err comes from a recovered panic.
 func Happened(err error) bool { return errors.Is(err, errPanic) }
 

@@ -196,7 +196,7 @@ const timerRetry = int64(time.Minute)
 func (s *State) Fire(field int, key string, now int64, function func()) {
 	var nextDue int64
 	var isSetAgain bool
-	earlyBefore := s.tables.earlyWrites
+	earlyBefore, isFirstPanic := s.tables.earlyWrites, s.panicked == nil
 	err := s.Execute(func() error {
 		defer func() { nextDue, isSetAgain = s.timers[field].Due(key) }() // A failed write panics.
 		function()
@@ -208,6 +208,9 @@ func (s *State) Fire(field int, key string, now int64, function func()) {
 	}
 	if errors.Is(err, ErrPanicked) { // A corrected release can then do the timer's work.
 		s.timers[field].Set(key, now+timerRetry)
+		if isFirstPanic {
+			s.panicked = fmt.Errorf("the timer %.100q in %s.%s: %w", key, stateRoot, s.codec.timers[field].stored, s.panicked)
+		}
 		return
 	}
 	if isSetAgain { // Otherwise one failure would end a chain of batches.

@@ -32,6 +32,8 @@ func newBuggyShop() (s shop) {
 			s.Orders.Put(r.ID, r.Kind)
 			if r.Kind == panicsAt {
 				return r.Kind[len(panicsAt)] == 0, nil
+			} else if r.Kind == "" {
+				return 1/len(r.Kind) == 0, nil
 			}
 			return store(&s.Orders, r)
 		})
@@ -86,6 +88,11 @@ func TestACheckFollowsAPanicAndADismissalEndsItsReport(t *testing.T) {
 		time.Sleep(time.Second) // Automatic checks take longer.
 		require.Equal(t, o.statusOf(1).Applied, o.statusOf(1).Checks.Index)
 		require.Contains(t, o.problems(), "has hit a bug")
+		o.takeAlarms()
+		_, err := o.shop.propose(t.Context(), o.Client(), request{})
+		require.ErrorContains(t, err, "has hit a bug")
+		time.Sleep(time.Second)
+		require.Contains(t, fmt.Sprint(o.takeAlarms()), "divide by zero", "one bug hides another")
 		o.dismiss()
 		time.Sleep(time.Second)
 		require.Empty(t, o.problems())
