@@ -37,9 +37,24 @@ func nextRules(active wire.Rules, programs []memberProgram) wire.Rules {
 		return active
 	}
 	next := active
-	next.Schema = nextSchema(active.Schema, programs)
+	next.Schema = keepAtomic(active, nextSchema(active.Schema, programs))
 	if highest > active.Version {
 		next.Version++
+	}
+	return next
+}
+
+// keepAtomic keeps an atomic group so until its rise, if a release has replaced the option with the default. That release
+// relies on the undo, but its item counts only from a higher level.
+func keepAtomic(active wire.Rules, next []string) []string {
+	hasDefault := slices.ContainsFunc(wire.DefaultAtomicItems, func(item string) bool { return hasItem(next, item) })
+	if active.Level >= wire.LevelStrict || !hasDefault {
+		return next
+	}
+	for _, item := range wire.AtomicItems {
+		if hasItem(active.Schema, item) && !hasItem(next, item) {
+			next = slices.Sorted(slices.Values(append(slices.Clip(next), item)))
+		}
 	}
 	return next
 }

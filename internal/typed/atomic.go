@@ -45,10 +45,16 @@ func (c *fieldCopy) findShared(n *node, index []int) {
 	}
 }
 
-func (c *fieldCopy) save(root reflect.Value) {
+// save copies the state. If the command runs on the copy, it finds no spare capacity and no shared memory, as after a restore.
+// Otherwise a bad index could succeed at first, and be undone in a replay.
+func (c *fieldCopy) save(root reflect.Value, runsOnCopy bool) {
 	c.saved.Set(root)
+	target := c.saved
+	if runsOnCopy {
+		target = root
+	}
 	for _, index := range c.cloned {
-		c.saved.FieldByIndex(index).Set(clone(root.FieldByIndex(index)))
+		target.FieldByIndex(index).Set(clone(root.FieldByIndex(index)))
 	}
 }
 
@@ -142,7 +148,7 @@ func (s *State) executeAtomically(function func() error) error {
 	for _, t := range s.timers {
 		t.content().undo = log
 	}
-	s.fieldCopy.save(s.root)
+	s.fieldCopy.save(s.root, !s.undoesOnlyErrors())
 	log.begin()
 	defer log.end()
 	err := s.survive(function)

@@ -29,11 +29,7 @@ func (s *State) FollowsEntries() bool { return !s.isAnnounced }
 func (s *State) FollowLevel(level uint64) {
 	if level = min(max(level, unannouncedLevelMin), LevelMax); level != s.level {
 		s.prepareRise(level)
-		keptNilMaps := s.keepsNilMaps()
 		s.setLevel(level)
-		if keptNilMaps && !s.keepsNilMaps() {
-			s.makeMapsIfEmpty()
-		}
 	}
 }
 
@@ -52,9 +48,16 @@ func (s *State) setLevel(level uint64) {
 func (s *State) prepareRise(level uint64) {
 	reachesLevel3 := s.level < level3 && level >= level3
 	awaitsFirstSchema := s.items == nil && !s.used // That schema replaces the state.
-	if !reachesLevel3 || s.isAsRestored || awaitsFirstSchema {
+	if !reachesLevel3 || awaitsFirstSchema {
 		return
 	}
+	if !s.isAsRestored {
+		s.reloadForRise()
+	}
+	s.makeMapsIfEmpty()
+}
+
+func (s *State) reloadForRise() {
 	used, topics := s.used, s.topics
 	s.written = nil // Commands may have removed the data again.
 	s.findInactiveWrites()

@@ -39,13 +39,13 @@ func makeAddedMaps(now, next *node, v reflect.Value) {
 	}
 }
 
-// makeMapsIfEmpty treats a state that reaches level 3 by an entry like one that begins there. It compares contents, because
+// makeMapsIfEmpty treats an empty state that rises to level 3 like one that begins there. It compares contents, because
 // s.used differs between replicas.
 func (s *State) makeMapsIfEmpty() {
 	n := s.trees.state.root
 	mayBeEmpty := s.unstorable == nil && !s.tables.hasRows() // An unstorable value may contain itself.
 	if mayBeEmpty && hashOf(n, s.root) == hashOf(n, s.codec.empty) {
 		makeNilMaps(n, s.root)
-		s.setRoot(s.root)
+		s.setRoot(s.root) // The state may be a map.
 	}
 }

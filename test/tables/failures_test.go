@@ -2,6 +2,7 @@ package tables
 
 import (
 	"fmt"
+	"io/fs"
 	"maps"
 	"math/big"
 	"math/rand/v2"
@@ -62,7 +63,8 @@ type shift struct {
 var shiftEnds = map[string]string{
 	"success": "", "error": errRefused.Error(), "failed put": "cannot store a key", "large result": "limits.result_bytes_max (1000 bytes)",
 	"large error": "limits.result_bytes_max (1000 bytes)", "pointer to nil": "its result cannot be encoded",
-	"nil pointer": "has hit a bug", "index in a loop": "has hit a bug", "division in an index loop": "has hit a bug",
+	"nil pointer": "has hit a bug", "nil error": "has hit a bug",
+	"index in a loop": "has hit a bug", "division in an index loop": "has hit a bug",
 }
 
 const depotResultLimit = 1000
@@ -97,6 +99,8 @@ func work[Extra any](s *depot[Extra], e oarlock.Entry, c shift) (tallySheet, err
 		return tallySheet{}, fmt.Errorf("%*s", depotResultLimit, "")
 	case "pointer to nil":
 		return tallySheet{Pointer: new(*int)}, nil
+	case "nil error":
+		return tallySheet{}, (*fs.PathError)(nil)
 	case "nil pointer":
 		return *missing, nil
 	case "index in a loop":
@@ -263,6 +267,23 @@ func TestProgramWithAMapMustChooseWhereItsAuthorMayExpectTheUndo(t *testing.T) {
 	plain := newMachine[tallyWithMap](defaultProgram)
 	require.Error(t, plain.refuse(errRefused, func(s *tallyWithMap) { s.Count, s.Seen["a"] = 1, true }))
 	require.NoError(t, plain.read(func(s *tallyWithMap) { require.Equal(t, tallyWithMap{1, map[string]bool{"a": true}}, *s) }))
+}
+
+func TestSpareCapacityDecidesNoPanic(t *testing.T) {
+	type queue struct{ Jobs []int }
+	m := newMachine[queue](atomicProgram)
+	require.NoError(t, m.write(func(s *queue) { s.Jobs = make([]int, 1, 10) }))
+	require.ErrorContains(t, m.write(func(s *queue) { s.Jobs = s.Jobs[:2] }), "has hit a bug", "a restored replica has no capacity")
+}
+
+func TestRiseCreatesNilMapsOnlyInAnEmptyState(t *testing.T) {
+	for count := range 2 {
+		m := newMachine[tallyWithMap]()
+		m.start(t, rows.Memory{}, m.Schema())
+		require.NoError(t, m.write(func(s *tallyWithMap) { s.Count = count }))
+		m.announce(t)
+		require.NoError(t, m.read(func(s *tallyWithMap) { require.Equal(t, count == 0, s.Seen != nil) }))
+	}
 }
 
 func TestStatusNamesALargeCopy(t *testing.T) {
