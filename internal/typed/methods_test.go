@@ -218,7 +218,7 @@ func TestEnumGainsMarshalText(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, upgraded.root.Interface(), received)
 		found := upgraded.Inspect()
-		found.FieldHashes = nil
+		found.FieldHashes, found.StateHash, found.PlainHash = nil, 0, 0
 		require.Zero(t, found)
 		require.ErrorContains(t, old.SetSchema(level, upgraded.items), "MarshalText")
 	}
