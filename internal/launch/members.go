@@ -29,5 +29,12 @@ func ParseMembers(list string) ([]raft.Member, error) {
 		}
 		members = append(members, raft.Member{ID: raft.ServerID(id), Address: address})
 	}
+	// With "$SELF,$OTHERS" and an empty variable, each server would begin a cluster of its own.
+	for between := range strings.SplitSeq(list, ",") {
+		if strings.TrimSpace(between) == "" {
+			return nil, fmt.Errorf("oarlock: the list %q lacks a member before or after a comma; check for an empty variable "+
+				"or a line break, or remove the comma", list)
+		}
+	}
 	return members, nil
 }

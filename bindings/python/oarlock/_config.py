@@ -200,7 +200,8 @@ class NodeOptions:
 
 def parse_members(text: str) -> dict[int, str]:
     """Reads a list such as "1@10.0.0.1:4501,2@10.0.0.2:4501" for ``NodeOptions.members``. Commas, spaces and line breaks
-    all separate members. Raises ConfigError, a ValueError, if the list is empty or malformed, or repeats an id.
+    all separate members. Raises ConfigError, a ValueError, if the list is empty or malformed, repeats an id, or has a comma
+    without a member on each side.
 
     The call loads the library, so a program that forks workers must make it after the fork."""
     return _abi.parse_members(_abi.checked_text(text, "a list of members"))

@@ -30,6 +30,8 @@ def test_a_random_list_gives_its_members_in_order_or_names_its_fault():
             pairs.insert(rng.randint(0, len(pairs)), bad)
         before, after = rng.choices(["", "", *SEPARATORS], k=2)
         text = before + rng.choice(SEPARATORS).join(map("@".join, pairs)) + after
+        if fault in (None, "is listed twice") and not all(part.strip() for part in text.split(",")):
+            fault = "lacks a member before or after a comma"
         if fault is None:
             assert list(oarlock.parse_members(text).items()) == list(expected.items())
         else:
