@@ -25,7 +25,11 @@ func TestCommandsPrintTheOutcomeOfARestoreOnStandardErrorOnly(t *testing.T) {
 			result := oarlock(t, append(args, address)...)
 			require.Equal(t, code, result.code, "%v: %s", args, result.stderr)
 			require.Regexp(t, `note for servers \[1\]: .*`+note, result.stderr, args)
-			require.NotRegexp(t, note, result.stdout, args)
+			if isReasonToWait := code != 0 && args[0] == "status"; isReasonToWait {
+				require.Regexp(t, "begins no empty cluster: .*"+note, result.stdout, args)
+			} else {
+				require.NotRegexp(t, note, result.stdout, args)
+			}
 		}
 	}
 	server := c.start(1)

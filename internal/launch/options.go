@@ -33,6 +33,7 @@ type Options struct {
 	Insecure, ReplaceDisk, NoBootstrap  bool
 	InitialBackup                       string
 	Until                               archive.Point // the state of InitialBackup to restore
+	UntilText                           string        // Until as the operator has written it, which may be an age
 	SettingsFile                        string
 	Settings                            map[string]string
 	Name                                string

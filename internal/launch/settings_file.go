@@ -31,6 +31,7 @@ type settingsFile struct {
 	path   string // absolute
 	values map[string]string
 	lines  map[string]int
+	backup string // start.from_backup as it is written
 }
 
 // ReadSettingsFile returns the options with the contents of o.SettingsFile. Run and ConfigOfRun then do not read it again.
@@ -52,6 +53,7 @@ func (o Options) ReadSettingsFile() (_ Options, err error) {
 	if f.values, f.lines, err = node.ParseSettings(f.path, content); err != nil {
 		return o, err
 	}
+	f.backup = f.values["start.from_backup"]
 	for _, key := range pathKeys {
 		if path := f.values[key]; path != "" && !strings.Contains(path, "://") { // A URL must stay recognizable, to be refused.
 			f.values[key] = f.resolve(path)
@@ -86,6 +88,7 @@ func (o *Options) setStartOption(key, value string) (err error) {
 		}
 		o.InitialBackup = value
 	case "start.until":
+		o.UntilText = value
 		o.Until, err = parsePoint(value)
 	case fmt.Sprintf("member.%d.replace_store", o.ID):
 		if o.ReplaceDisk = value != ""; !o.ReplaceDisk {

@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -10,8 +11,30 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// This file reports a List.Backup from which the cluster has not begun. That setting may stay on every server after a
-// restore, so a report needs proof (design/backups.md#outcomes).
+// This file refuses or reports a List.Backup from which the cluster has not begun. That setting may stay on every server
+// after a restore, so both need proof (design/backups.md#outcomes).
+
+// ErrNotRestored means that the options ask for a restore, but the data directory has a store.
+var ErrNotRestored = errors.New("the backup cannot be restored")
+
+// refuseNewInitialBackup fails if the store has last started with another backup in its options, or with none. The operator
+// then expects a restore, and the server would serve the old data.
+func (s *Spec) refuseNewInitialBackup(isEmpty bool) error {
+	dir := s.Self.Dir
+	if isEmpty {
+		return dir.ForgetBackupSetting() // It is that of a former store.
+	}
+	if s.List.Backup == nil {
+		return nil
+	}
+	last, known, err := dir.BackupSetting()
+	if err != nil || !known || last == s.List.BackupSetting {
+		return err
+	}
+	return fmt.Errorf("%w: start.from_backup (%s) is new since the last start, but %s has a store; to restore the backup, stop all "+
+		"servers, move their data directories away, and start them with a new cluster name; to keep the present data, remove that option",
+		ErrNotRestored, s.List.BackupSetting, dir)
+}
 
 // archiveTimeSlack covers the difference between the end of an archive and the time of its newest state.
 const archiveTimeSlack = time.Minute

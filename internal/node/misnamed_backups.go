@@ -14,6 +14,16 @@ import (
 	"github.com/oarlock/oarlock/internal/node/datadir"
 )
 
+// awaitMisnamedBackups returns a *waitError if the directory has a backup that would not be restored. An empty cluster
+// would acknowledge writes in the place of that data.
+func (s *Spec) awaitMisnamedBackups() error {
+	reports := s.describeMisnamedBackups()
+	if len(reports) == 0 {
+		return nil
+	}
+	return &waitError{reason: "this server begins no empty cluster: " + reports[0] + "; for an empty cluster, move that file away"}
+}
+
 // describeMisnamedBackups names the backups in the directory of a server that has no backup to restore.
 func (s *Spec) describeMisnamedBackups() (reports []string) {
 	if s.List != nil && (s.List.Backup != nil || s.List.placed != nil) {

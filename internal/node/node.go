@@ -163,8 +163,12 @@ func (n *Node) openStored(ctx context.Context) (*serverRun, error) {
 	if err != nil {
 		return nil, err
 	}
-	if list := n.spec.List; list != nil && list.Record != nil {
-		s.SetProblem("record", list.Record()) // Only report a failure, so that a server with a full disk can still start.
+	if list := n.spec.List; list != nil {
+		err := n.spec.Self.Dir.SaveBackupSetting(list.BackupSetting)
+		if list.Record != nil {
+			err = errors.Join(err, list.Record())
+		}
+		s.SetProblem("record", err) // Only report a failure, so that a server with a full disk can still start.
 	}
 	return newServerRun(s.Server, s, s.Close), nil
 }

@@ -24,11 +24,25 @@ func (c *listedCluster) restartWith(name, path string, meanwhile func()) string 
 	return log.String()
 }
 
-func TestOnlyTheLowestVoterReportsAnInitialBackupThatWasNotRestored(t *testing.T) {
+// requireRefusalOnce requires that every server refuses a new initial backup. It then makes their stores look as if release
+// 0.10.0 had last started them, which proves nothing about that option.
+func (c *listedCluster) requireRefusalOnce(name, path string) {
+	c.change = func(o *oarlock.Options) { o.Cluster, o.InitialBackup = name, path }
+	for _, m := range c.members {
+		for range 2 {
+			_, err := oarlock.Run(c.ctx, c.options(m.ID), c.members...)
+			require.ErrorContains(c.t, err, "("+path+") is new since the last start")
+		}
+		require.NoError(c.t, os.Remove(c.Dir(m.ID)+"/start-backup"))
+	}
+}
+
+func TestNewInitialBackupBesideAStoreIsRefusedAndAnOlderOneIsReported(t *testing.T) {
 	slowtest.Mark(t)
 	c := newListedCluster(t, 2)
 	requireReport := func(name, path, why string) {
 		t.Helper()
+		c.requireRefusalOnce(name, path)
 		log := c.restartWith(name, path, func() {
 			awaitRestoreReport(t, c.Address(1), path+" (start.from_backup) was not restored", why)
 			require.Empty(t, c.reports(2))
@@ -59,12 +73,15 @@ func TestOnlyTheLowestVoterReportsAnInitialBackupThatWasNotRestored(t *testing.T
 		c.count = counts[1-i]
 		requireNoReport("second", path)
 		requireNoReport("second", path)
-		requireNoReport("second", path+".missing")
+		require.NoError(t, os.Rename(path, path+".moved"))
+		requireNoReport("second", path)
+		require.NoError(t, os.Rename(path+".moved", path))
 		c.restartWith("second", "", func() { ofSecond = archiveDuring(t, c.Any().Client(), 1, func() {}) })
 		requireReport("second", ofSecond, "restored from another backup")
 	}
 	requireReport("second", laterFile, "restored from another backup")
 
 	require.NoError(t, os.Remove(c.Dir(1)+"/replaced")) // as after the replacement of its disk
+	c.requireRefusalOnce("second", file)
 	requireNoReport("second", file)
 }

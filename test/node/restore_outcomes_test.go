@@ -177,7 +177,7 @@ func TestOnlyACopyOfAnotherBackupIsReportedAfterARestore(t *testing.T) {
 	require.Equal(t, 1, strings.Count(log.String(), "was not restored"))
 }
 
-func TestBackupUnderAnotherNameIsReportedWhileTheClusterIsNew(t *testing.T) {
+func TestBackupUnderAnotherNameKeepsAServerWithoutAStoreWaiting(t *testing.T) {
 	c := newListedCluster(t, 1)
 	saved := c.runAndBackUp(1)
 	c.loseDisks(1)
@@ -191,10 +191,14 @@ func TestBackupUnderAnotherNameIsReportedWhileTheClusterIsNew(t *testing.T) {
 
 	c.change = func(*oarlock.Options) {}
 	c.run(1)
-	c.requireOneHistory()
-	require.Contains(t, c.reports(1), file+" was not restored")
+	c.awaitProblem(1, "begins no empty cluster: the backup "+file+" was not restored")
+	require.NoDirExists(t, filepath.Join(c.Dir(1), "log"))
 	require.NotContains(t, c.reports(1), "notes.backup")
+	aside := filepath.Join(t.TempDir(), "aside")
+	require.NoError(t, os.Rename(file, aside))
+	c.requireOneHistory()
 	c.Stop(1)
+	require.NoError(t, os.Rename(aside, file))
 	c.run(1)
 	require.Empty(t, c.reports(1), "an operator may keep backups in the directory")
 	require.FileExists(t, file)

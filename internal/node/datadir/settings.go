@@ -4,11 +4,16 @@ import (
 	"os"
 	"strconv"
 	"strings"
+
+	"github.com/oarlock/oarlock/internal/system/osfile"
+	"github.com/oarlock/oarlock/internal/text/smallfile"
 )
 
 const (
 	// NeedsSettingsName is the marker of a server that must not start without a settings file.
 	NeedsSettingsName = "needs-settings"
+	// BackupSettingName records the backup that the options named at the store's last start from a list.
+	BackupSettingName = "start-backup"
 	// editedPrefix and a number name a generated configuration file that somebody has edited.
 	editedPrefix = ClusterFileName + ".edited-"
 )
@@ -20,6 +25,25 @@ func (d Dir) MarkNeedsSettings() error {
 
 // NeedsSettings reports whether MarkNeedsSettings was called for the directory.
 func (d Dir) NeedsSettings() (bool, error) { return exists(d.Path(NeedsSettingsName)) }
+
+// SaveBackupSetting records the backup that the options name, or "" for none. It writes only if that has changed.
+func (d Dir) SaveBackupSetting(setting string) error {
+	return d.writeIfChanged(BackupSettingName, setting)
+}
+
+// BackupSetting returns the value passed to SaveBackupSetting. Releases up to 0.10.0 have saved none.
+func (d Dir) BackupSetting() (setting string, known bool, err error) {
+	text, err := smallfile.Read(d.Path(BackupSettingName), markerBytesMax)
+	return string(text), err == nil, osfile.IgnoreMissing(err)
+}
+
+// ForgetBackupSetting undoes SaveBackupSetting. Without such a record, it changes nothing, and the directory need not exist.
+func (d Dir) ForgetBackupSetting() error {
+	if found, err := exists(d.Path(BackupSettingName)); err != nil || !found {
+		return err
+	}
+	return d.remove(BackupSettingName)
+}
 
 // KeepClusterFile moves the configuration file to an unused name. Unlike a copy, that also works if an editor has left the
 // file to another user.
