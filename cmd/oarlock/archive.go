@@ -59,7 +59,9 @@ func newArchive() *cobra.Command {
 			} else if asJSON {
 				return withCode(exitUsage, errors.New("--json needs --dry-run"))
 			}
-			warnOfVerb(c, destination)
+			if err := refuseVerb(c, destination); err != nil {
+				return err
+			}
 			return runArchive(c.Context(), conf, destination, group, o)
 		},
 	}

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 )
 
 // defaultConfig is the configuration file that a command uses if the user names none.
@@ -56,7 +57,9 @@ func withConfigArg(c *cobra.Command, run func(c *cobra.Command, path string, res
 
 // prepareTarget checks the choice of the cluster, and finds the group of `--group SET/NUMBER` in it.
 func prepareTarget(c *cobra.Command, path string) error {
-	warnOfHiddenConfig(c, path)
+	if err := refuseTwoDefaults(c, path); err != nil {
+		return err
+	}
 	nameShardsByCluster(c, path)
 	if err := refuseSecondConfig(c, path); err != nil || c.Flag("group") == nil {
 		return err
@@ -72,13 +75,14 @@ var strayVerbs = map[string]string{
 	"create": "", "delete": "", "help": "", "save": "", "start": "", "stop": "",
 }
 
-// warnOfVerb warns if a command is about to write to a path that looks like a subcommand. It must not refuse, because
-// the releases accept such a path. A script gets the warning only until the path exists.
-func warnOfVerb(c *cobra.Command, path string) {
-	if meant, isVerb := strayVerbs[path]; isVerb && (outputIsTerminal() || isStrayVerb(path)) {
-		fmt.Fprintf(stderr, "warning: %q is not a subcommand, so the cluster's data is copied to ./%[1]s, unencrypted\n"+
-			"  did you mean `oarlock %s`? If you meant the path, write ./%[1]s\n", path, cmp.Or(meant, c.Name()+" --help"))
+// refuseVerb fails if a command is about to write the cluster's data to a path that looks like a subcommand.
+func refuseVerb(c *cobra.Command, path string) error {
+	meant, isVerb := strayVerbs[path]
+	if !isVerb {
+		return nil
 	}
+	return withCode(exitUsage, fmt.Errorf("%q is not a subcommand, and nothing was written; did you mean `oarlock %s`? "+
+		"To copy the cluster's data to that path, write ./%[1]s", path, cmp.Or(meant, c.Name()+" --help")))
 }
 
 // isStrayVerb reports whether a word is one of strayVerbs, and no file has that name.
@@ -168,47 +172,50 @@ func isFile(path string) bool {
 	return err == nil && !info.IsDir()
 }
 
-// emptyFlags lists the flags whose empty value changes what a command works on. A script passes such a value if a
-// variable is unset. For other flags, an empty value is invalid or a harmless default. An entry without a command
-// applies to all commands.
-var emptyFlags = []struct{ command, name, refusal, warning string }{
-	// These are refused, because the command would replace data that the script has not named.
-	{name: "shards", refusal: "name a set"},
-	{name: "config", refusal: "name a file"},
-	{command: "recover", name: "from-backup", refusal: "name a backup"},
-	{command: "node", name: "from-backup", refusal: "name a backup"},
-	// These only cause a warning: scripts may leave them empty on purpose, and that destroys no additional data.
-	{command: "init", name: "from-backup", warning: "nothing is restored, and the new cluster has no data"},
-	{name: "compare", warning: "only the configured archive is compared"},
-	{name: "from-archive", warning: "no archive is read"},
-	{name: "to", warning: "no backup is written"},
-	{name: "until", warning: "the newest state is used"},
-	{name: "set", warning: "all sets are listed"},
-}
+// mayBeEmpty lists the flags whose empty value has a meaning in docs/reference/scripting.md.
+var mayBeEmpty = []string{"after", "tls-certificate", "tls-key", "tls-authorities"}
 
-// checkEmptyFlags refuses or warns about an empty value of a flag in emptyFlags. It runs before every command.
-func checkEmptyFlags(c *cobra.Command, _ []string) error {
-	for _, e := range emptyFlags {
-		switch flag := c.Flags().Lookup(e.name); {
-		case flag == nil || !flag.Changed || flag.Value.String() != "", e.command != "" && e.command != c.Name():
-		case e.refusal != "":
-			return withCode(exitUsage, fmt.Errorf("--%s is empty; %s, or leave the flag out", e.name, e.refusal))
-		default:
-			fmt.Fprintf(stderr, "warning: --%s is empty, so %s\n", e.name, e.warning)
+// checkEmptyFlags refuses what a script passes if a variable is unset: an empty value or, without quotes, the next flag.
+// It runs before every command.
+func checkEmptyFlags(c *cobra.Command, _ []string) (err error) {
+	c.Flags().Visit(func(flag *pflag.Flag) {
+		takesText := strings.HasPrefix(flag.Value.Type(), "string") // The parser refuses such values for other flags.
+		if err != nil || !takesText || slices.Contains(mayBeEmpty, flag.Name) {
+			return
 		}
-	}
-	// Reject a path flag whose value is another flag, such as --dry-run. That happens if a script passes an unset variable
-	// without quotes.
-	for _, name := range []string{"scratch", "to", "dir", "data", "compare"} {
-		if flag := c.Flags().Lookup(name); flag != nil {
-			word, _, _ := strings.Cut(flag.Value.String(), "=")
+		values := []string{flag.Value.String()}
+		if list, isList := flag.Value.(pflag.SliceValue); isList {
+			values = list.GetSlice()
+		}
+		if len(values) == 0 || slices.Contains(values, "") {
+			err = fmt.Errorf("--%s is empty; give it a value, or leave the flag out", flag.Name)
+		}
+		for _, value := range values {
+			word, _, _ := strings.Cut(value, "=")
 			if next, ok := strings.CutPrefix(word, "--"); ok && c.Flags().Lookup(next) != nil {
-				return withCode(exitUsage, fmt.Errorf("--%s has no value before %s; name a path, or leave the flag out", name, word))
+				err = fmt.Errorf("--%s has no value before %s; give it one, or leave the flag out", flag.Name, word)
 			}
 		}
-	}
-	return nil
+	})
+	return withCode(exitUsage, err)
 }
+
+// onlyOnce is the value of a flag that a user may expect to add up if it is repeated. The last value would win.
+type onlyOnce struct {
+	pflag.Value
+	isSet bool
+}
+
+// Set implements pflag.Value.
+func (v *onlyOnce) Set(text string) error {
+	if v.isSet {
+		return errors.New("the flag is repeated, but its values do not add up; pass it once")
+	}
+	v.isSet = true
+	return v.Value.Set(text)
+}
+
+func refuseRepeats(flag *pflag.Flag) { flag.Value = &onlyOnce{Value: flag.Value} }
 
 // negativeNumber matches a word that begins like a negative number. No flag has such a name.
 var negativeNumber = regexp.MustCompile(`^-[.,]?[0-9]`)

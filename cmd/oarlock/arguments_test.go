@@ -3,12 +3,12 @@ package main
 import (
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
@@ -137,29 +137,34 @@ func TestMistypedFlagIsNeverStoredAsAValue(t *testing.T) {
 	oarlock(t, "kv", "put", "k", "-5", "--ttl").fails(t, exitUsage, "flag needs an argument: --ttl")
 }
 
-// A new flag that accepts an empty value needs an entry in emptyFlags, or a reason here.
-func TestEveryEmptyFlagIsRefusedReportedOrHarmless(t *testing.T) {
-	harmless := slices.Concat(
-		[]string{"config", "consistency", "kind", "cluster", "members", "host", "client", "settings", "revoke"}, // The command fails.
-		[]string{"confirm"}, // The command asks.
-		[]string{"after", "scratch", "dir", "data", "listen", "zone"},      // The default applies.
-		[]string{"from", "address", "client-address", "store"},             // The value comes from the file or the server.
-		[]string{"tls-certificate", "tls-key", "tls-authorities"},          // A server with TLS refuses the connection.
-		[]string{"server-certificate", "server-key", "server-authorities"}, // The flags above apply.
-	)
-	for _, e := range emptyFlags {
-		harmless = append(harmless, e.name)
-	}
-	flagName := regexp.MustCompile(`(?m)^ +(?:-\w, )?--([\w-]+)`)
+func TestEveryCommandRefusesEachEmptyFlagUnlessTheManualGivesItAMeaning(t *testing.T) {
+	slowtest.Mark(t)
+	defer func(before config.TLS) { clientTLS = before }(clientTLS)
+	page, err := os.ReadFile("../../docs/reference/scripting.md")
+	require.NoError(t, err)
+	_, section, _ := strings.Cut(string(page), "## Empty values")
+	section, _, _ = strings.Cut(section, "\n## ")
+	_, meanings, _ := strings.Cut(section, "have a meaning")
+	tried := 0
 	for commands := []*cobra.Command{newRoot()}; len(commands) > 0; commands = append(commands[1:], commands[0].Commands()...) {
-		c := commands[0]
-		require.False(t, c.HasParent() && (c.PersistentPreRunE != nil || c.PersistentPreRun != nil), "%s skips checkEmptyFlags", c.CommandPath())
-		for _, found := range flagName.FindAllStringSubmatch(c.LocalFlags().FlagUsages(), -1) {
-			if c.LocalFlags().Lookup(found[1]).Value.Set("") == nil {
-				require.Contains(t, harmless, found[1], c.CommandPath())
+		words := strings.Fields(commands[0].CommandPath())[1:]
+		commands[0].InheritedFlags() // This adds the flags of the parents.
+		commands[0].Flags().VisitAll(func(flag *pflag.Flag) {
+			root, ran := newRoot(), false
+			c, _, err := root.Find(words)
+			require.NoError(t, err)
+			c.Args, c.RunE = cobra.ArbitraryArgs, func(*cobra.Command, []string) error { ran = true; return nil }
+			root.SetArgs(append(slices.Clone(words), "--"+flag.Name+"="))
+			err = root.Execute()
+			require.Equal(t, strings.Contains(meanings, "--"+flag.Name+"`"), ran, "%v --%s: %v", words, flag.Name, err)
+			if !ran {
+				require.ErrorContains(t, err, "--"+flag.Name)
+				require.Contains(t, []int{exitUsage, exitServerUsage}, exitStatus(c.CommandPath(), err))
 			}
-		}
+			tried++
+		})
 	}
+	require.Greater(t, tried, 300)
 }
 
 func TestUnsetVariableOfAScriptDoesNotChangeWhatACommandWorksOn(t *testing.T) {
@@ -169,8 +174,12 @@ func TestUnsetVariableOfAScriptDoesNotChangeWhatACommandWorksOn(t *testing.T) {
 	path := filepath.Join(dir, "cluster.toml")
 	for message, words := range map[string][]string{
 		"--shards is empty":                        {"rollback", path, "b", "--shards", ""},
-		"--shards is empty; name a set":            {"lock", "--shards=", "name", "--", "true"},
-		"--from-backup is empty; name a backup":    {"recover", "--group", "users/0", "--from-backup", ""},
+		"--shards is empty; give it a value":       {"lock", "--shards=", "name", "--", "true"},
+		"--from-backup is empty":                   {"init", path, "--from-backup", ""},
+		"--until has no value before --dry-run":    {"rollback", path, "b", "--until", "--dry-run"},
+		"flag is repeated":                         {"recover", dir, "--compare", "a", "--compare", "b"},
+		"is repeated, but":                         {"certs", dir, "--cluster", "shop", "--members", "1@a:1", "--members", "2@b:1"},
+		`"verify" is not a subcommand`:             {"backup", "--from-archive", dir, "verify"},
 		"--scratch has no value before --dry-run":  {"rollback", path, "b", "--scratch", "--dry-run"},
 		"--scratch has no value before --shards":   {"rollback", path, "b", "--scratch", "--shards=users"},
 		"--data has no value before --from-backup": {"init", path, "--data", "--from-backup=b"},
@@ -178,12 +187,6 @@ func TestUnsetVariableOfAScriptDoesNotChangeWhatACommandWorksOn(t *testing.T) {
 		oarlock(t, words...).fails(t, exitUsage, message)
 	}
 	require.NoFileExists(t, path)
-	oarlock(t, "backup", "--info", dir, "--until", "").fails(t, exitFailed, "warning: --until is empty, so the newest state is used")
-	oarlock(t, "init", path, "--from-backup=b", "--until=").fails(t, exitFailed, "warning: --until is empty", "no such file")
-	oarlock(t, "backup", "--from-archive=", path, "b").fails(t, exitUsage, "warning: --from-archive is empty", "no such file")
-	require.Contains(t, oarlock(t, "init", path, "--members=1", "--from-backup=").stderr, "warning: --from-backup is empty")
-	require.FileExists(t, path)
-	require.Contains(t, oarlock(t, "recover", dir, "--to=").stderr, "warning: --to is empty, so no backup is written")
 }
 
 func TestStrayWordGetsNoAdviceToInit(t *testing.T) {

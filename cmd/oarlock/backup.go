@@ -98,14 +98,17 @@ func newBackup() *cobra.Command {
 
 func (f *backupFlags) run(c *cobra.Command, given []string) error {
 	path, file := configAndFile(c, given)
-	switch reads := f.check || f.info; {
+	reads := f.check || f.info
+	if err := refuseVerb(c, file); err != nil && !reads {
+		return err
+	}
+	switch {
 	case !reads && strings.Contains(file, "://"):
 		return withCode(exitUsage, errors.New("a backup is written to a local file, or to standard output with -; "+
 			"to keep backups in a bucket, use `oarlock archive`"))
 	case !reads && f.json && file == stdioName:
 		return withCode(exitUsage, errors.New("--json and the backup cannot share standard output; name a file"))
 	case f.archive != "":
-		warnOfVerb(c, file)
 		return exportArchive(c.Context(), file, *f)
 	case reads && isArchive(file):
 		return describeArchive(c.Context(), file, *f)
@@ -117,7 +120,6 @@ func (f *backupFlags) run(c *cobra.Command, given []string) error {
 	if err := prepareTarget(c, path); err != nil {
 		return err
 	}
-	warnOfVerb(c, file)
 	return takeBackup(c.Context(), path, file, *f)
 }
 
@@ -179,7 +181,7 @@ func backupToOutput(ctx context.Context, c *client.Client, o client.BackupOption
 		return info, err
 	}
 	if err := c.RecordBackup(ctx, info); err != nil {
-		o.Notice("the backup is complete, but the servers will not show it as the last good backup: " + err.Error())
+		return info, withCode(exitNoResult, fmt.Errorf("the backup is complete, but the servers will not show it as the last good backup: %w", err))
 	}
 	return info, nil
 }

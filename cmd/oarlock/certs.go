@@ -55,6 +55,7 @@ func newCerts() *cobra.Command {
 	}
 	c.Flags().StringVar(&f.cluster, "cluster", "", "name or id of the cluster (required with --members)")
 	c.Flags().StringVar(&f.members, "members", "", "servers that need a certificate, as ID@HOST:PORT,…")
+	refuseRepeats(c.Flag("members"))
 	c.Flags().StringArrayVar(&f.hosts, "host", nil, "further host name or IP address of these servers; repeatable")
 	c.Flags().StringArrayVar(&f.clients, "client", nil, "`NAME` of a client that needs a certificate, as in [rights]; repeatable")
 	c.Flags().Var(&f.valid, "valid", "lifetime of the new certificates")
@@ -170,16 +171,17 @@ func revokeCertificates(c *cobra.Command, dir string, names []string) error {
 			return fmt.Errorf("nothing was revoked: %w", err)
 		}
 	}
+	var incomplete error
 	for _, issued := range all {
 		if err := ca.Revoke(issued); err != nil {
 			return fmt.Errorf("cannot revoke %s: %w", issued.File, err)
 		}
 		fmt.Fprintf(stdout, "revoked %s: %s\n", ca.Path(issued.File), strings.Join(issued.Serials, ", "))
 		if !issued.Complete {
-			fmt.Fprintf(stderr, "warning: serials.txt may lack earlier certificates of %s; to revoke those too, add their common name "+
-				"to %s\n", issued.File, ca.Path(authority.RevokedFile))
+			incomplete = errors.Join(incomplete, fmt.Errorf("serials.txt may lack earlier certificates of %s; to revoke those too, "+
+				"add their common name to %s", issued.File, ca.Path(authority.RevokedFile)))
 		}
 	}
 	fmt.Fprintf(stdout, "copy %s to every server; --renew issues a new certificate for the same name\n", ca.Path(authority.RevokedFile))
-	return nil
+	return withCode(exitNoResult, incomplete)
 }

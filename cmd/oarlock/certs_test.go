@@ -64,7 +64,7 @@ func TestCertsRefusesInvalidFlagsAndWritesNothing(t *testing.T) {
 	for flags, want := range map[string]string{
 		"":                                       "no certificate is named",
 		"--renew":                                "cannot use the authority",
-		"--renew --members=":                     "need both",
+		"--renew --cluster=s":                    "need both",
 		"--members 1@a:1":                        "need both",
 		"--cluster s --members 1@a:1,1@b:1":      "its own id",
 		"--cluster s --members 1@a:1 --host b:1": "without a port",
@@ -98,7 +98,7 @@ func TestCertsRevokesEveryCertificateOfAKnownName(t *testing.T) {
 	require.NoError(t, os.WriteFile(file, []byte("desk"), 0o600))
 	require.NoError(t, runCerts(t, dir, "--revoke laptop --revoke client-laptop"))
 	require.NoError(t, os.Remove(filepath.Join(dir, "serials.txt")))
-	require.NoError(t, runCerts(t, dir, "--revoke server-1.crt"))
+	require.ErrorContains(t, runCerts(t, dir, "--revoke server-1.crt"), "may lack earlier certificates")
 	content, err := os.ReadFile(file)
 	require.NoError(t, err)
 	require.Equal(t, want, string(content))

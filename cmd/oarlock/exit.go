@@ -17,7 +17,7 @@ const (
 	exitUsage    = 2 // invalid arguments or configuration, in every command except node and cluster
 	exitStorage  = 3 // the server stopped itself: its store or its state machine failed
 	exitLost     = 4 // the demo found a lost write
-	exitNoResult = 5 // kv, rollback, verify: the cluster gave no result, or only a part of it
+	exitNoResult = 5 // the command has no result, or only a part of it
 
 	// The lock command passes on the exit status of the program that it runs. For its own failures it therefore uses the
 	// same statuses as timeout(1) and shells.

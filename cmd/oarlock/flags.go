@@ -50,43 +50,68 @@ func offersServers(c *cobra.Command) bool {
 	return os.Getenv(serversVariable) != "" && !c.Flag("config").Changed && !needsFile(c)
 }
 
-// warnOfHiddenConfig warns if path comes from $OARLOCK_CONFIG, and the default file may describe another cluster. A shell
-// may still have the variable from work on another one. It also warns if either of them hides $OARLOCK_SERVERS.
-func warnOfHiddenConfig(c *cobra.Command, path string) {
-	if offersServers(c) && path != os.Getenv(serversVariable) && c.Flags().Arg(0) != path {
-		fmt.Fprintf(stderr, "warning: the command uses %s, and ignores $%s; pass -c with the one that you mean\n", path, serversVariable)
+// refuseTwoDefaults fails if the command line names no cluster, and path hides a default that names another one. A shell
+// may still have a variable from work on another cluster, or be in that cluster's directory.
+func refuseTwoDefaults(c *cobra.Command, path string) error {
+	isArgument := c.Flags().Arg(0) == path && (strings.Contains(c.Use, "[CONFIG]") || c.Name() == "recover") // A key is no CONFIG.
+	if c.Flag("config").Changed || isArgument {
+		return nil
 	}
-	variable := variableOf("config")
-	if path != os.Getenv(variable) || c.Flag("config").Changed || c.Flags().Arg(0) == path {
-		return
+	refuse := func(used, hidden string) error {
+		return withCode(exitUsage, fmt.Errorf("%s and %s do not name the same cluster, and nothing was changed; "+
+			"pass -c with the one that you mean, or unset the variable", used, hidden))
 	}
-	if !isRegular(defaultConfig) || isFile(path) && !isRegular(path) { // A pipe can be read only once.
-		return
+	name, servers := "./"+defaultConfig, os.Getenv(serversVariable)
+	isFromVariable := path == os.Getenv(variableOf("config"))
+	if isFromVariable {
+		name = fmt.Sprintf("$%s (%s)", variableOf("config"), path)
 	}
-	hidden, err := config.Load(defaultConfig)
-	if err != nil {
-		return // No command could have used this file.
+	hidesServers := offersServers(c) && path != servers
+	hidesFile := isFromVariable && isRegular(defaultConfig)
+	isPipe := isFile(path) && !isRegular(path) // It can be read only once.
+	if !hidesServers && !hidesFile || isPipe {
+		return nil
 	}
-	used, err := config.Load(configFileOf(path))
-	if err == nil && isSameCluster(used, hidden) {
-		return
+	used := clusterNamedBy(path) // If that is nil, the command reports the error itself, unless it creates the file.
+	if hidesServers && used != nil && !isSameCluster(used, clusterNamedBy(servers)) {
+		return refuse(name, fmt.Sprintf("$%s (%s)", serversVariable, servers))
 	}
-	finding := "describes another cluster"
-	if err != nil { // The command reports the error itself, unless it creates the file.
-		finding = "exists"
+	if !hidesFile {
+		return nil
 	}
-	fmt.Fprintf(stderr, "warning: $%s selects %s, although ./%s %s; "+
-		"pass -c with the file that you mean, or unset the variable\n", variable, path, defaultConfig, finding)
+	if hidden := clusterNamedBy(defaultConfig); hidden != nil && !isSameCluster(hidden, used) {
+		return refuse(name, "./"+defaultConfig)
+	}
+	return nil
+}
+
+// clusterNamedBy returns what a CONFIG shows without asking a server, or nil if no command could use it.
+func clusterNamedBy(path string) *config.Config {
+	addresses := addressesIn(path)
+	if addresses == nil {
+		conf, err := config.Load(configFileOf(path))
+		if err != nil {
+			return nil
+		}
+		return conf
+	}
+	conf := new(config.Config)
+	for _, address := range addresses {
+		conf.Members = append(conf.Members, config.Member{Address: address})
+	}
+	return conf
 }
 
 // isSameCluster also compares addresses, because a restored copy can have the id of its original, and a new pod has none.
+// b may be nil.
 func isSameCluster(a, b *config.Config) bool {
-	if a.Cluster != b.Cluster && !a.Cluster.IsZero() && !b.Cluster.IsZero() {
+	if b == nil || a.Cluster != b.Cluster && !a.Cluster.IsZero() && !b.Cluster.IsZero() {
 		return false
 	}
-	return slices.ContainsFunc(a.Members, func(m config.Member) bool {
-		return slices.ContainsFunc(b.Members, func(other config.Member) bool { return other.Address == m.Address })
-	})
+	isInB := func(address string) bool {
+		return address != "" && slices.ContainsFunc(b.Members, func(m config.Member) bool { return m.Address == address || m.ClientAddress == address })
+	}
+	return slices.ContainsFunc(a.Members, func(m config.Member) bool { return isInB(m.Address) || isInB(m.ClientAddress) })
 }
 
 // refuseSecondConfig fails if --config names another file than the argument CONFIG.

@@ -135,7 +135,7 @@ func TestCommandLineOverridesTheEnvironment(t *testing.T) {
 	oarlock(t, "backup", c.path, file, "--timeout", "1ms").fails(t, exitFailed, "deadline")
 }
 
-func TestVariableThatHidesAnotherClusterCausesAWarning(t *testing.T) {
+func TestTwoDefaultsThatNameDifferentClustersAreRefused(t *testing.T) {
 	dir := t.TempDir()
 	t.Chdir(dir)
 	here, err := config.Generate(2, "data", 1)
@@ -152,25 +152,29 @@ func TestVariableThatHidesAnotherClusterCausesAWarning(t *testing.T) {
 		edit(conf)
 		require.NoError(t, conf.Write(name))
 	}
-	// Each command fails before it connects to a server, because its file or its member does not exist.
-	warns := func(variable, line string) bool {
-		return strings.Contains(oarlockWith(t, []string{"OARLOCK_CONFIG=" + variable}, strings.Fields(line)...).stderr, "warning: $OARLOCK_CONFIG")
+	// Each command fails before it needs a server, because its file or its member does not exist.
+	refuses := func(variable, line string) bool {
+		result := oarlockWith(t, []string{"OARLOCK_CONFIG=" + variable}, strings.Fields(line)...)
+		require.NotZero(t, result.code)
+		return strings.Contains(result.stderr, "$OARLOCK_CONFIG ("+variable+") and ./cluster.toml do not name the same cluster")
 	}
-	require.False(t, warns("other.toml", "node 9"), "there is no default file")
+	require.False(t, refuses("other.toml", "node 9"), "there is no default file")
 	require.NoError(t, here.Write(defaultConfig))
 	for _, line := range []string{"node 9", "kv put k v", "lock name -- true", "backup file", "rollback file", "recover --group 1", "recover data", "init"} {
-		require.True(t, warns("missing/c.toml", line), line)
+		require.True(t, refuses("missing/c.toml", line), line)
 	}
 	for variable, want := range map[string]bool{"other.toml": true, "restored.toml": true, "copy.toml": false, filepath.Join(dir, defaultConfig): false} {
-		require.Equal(t, want, warns(variable, "node 9"), variable)
+		require.Equal(t, want, refuses(variable, "node 9"), variable)
 	}
 	require.NoError(t, os.WriteFile("broken.toml", []byte("["), 0o600))
-	for variable, finding := range map[string]string{"other.toml": "describes another cluster", "missing.toml": "exists", "broken.toml": "exists"} {
-		e := oarlockWith(t, []string{"OARLOCK_CONFIG=" + variable}, "node", "9")
-		require.Contains(t, e.stderr, "selects "+variable+", although ./cluster.toml "+finding+";")
+	require.True(t, refuses("broken.toml", "node 9"))
+	require.True(t, refuses("other.toml", "kv get other.toml"), "a key names no cluster")
+	for servers, code := range map[string]int{"127.0.0.1:3": exitUsage, "no-port": exitUsage, "127.0.0.1:3," + here.Members[1].Address: exitFailed} {
+		want := map[int]string{exitUsage: "./cluster.toml and $" + serversVariable, exitFailed: "no such file"}[code]
+		oarlockWith(t, []string{serversVariable + "=" + servers}, "rollback", "missing").fails(t, code, want)
 	}
 	for _, line := range []string{"node other.toml 9", "node -c other.toml 9", "node cluster.toml 9", "backup --check file", "log dump data"} {
-		require.False(t, warns("other.toml", line), line)
+		require.False(t, refuses("other.toml", line), line)
 	}
 }
 

@@ -160,7 +160,9 @@ func (f *kvFlags) runWithKeyspace(call func(context.Context, keyspace.Space, []s
 		if err := checkDurationFlags(cmd); err != nil {
 			return err
 		}
-		warnOfHiddenConfig(cmd, configFlag(cmd))
+		if err := refuseTwoDefaults(cmd, configFlag(cmd)); err != nil {
+			return err
+		}
 		conf, err := target{path: configFlag(cmd), timeout: f.timeout, redirects: true, exit: exitNoResult}.load(cmd.Context())
 		if err != nil {
 			return err

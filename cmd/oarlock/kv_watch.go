@@ -59,7 +59,7 @@ func (w *watchFlags) watch(ctx context.Context, c *client.Client, a []string) er
 	defer stop()
 	key := []byte(a[0])
 	if len(key) > kv.KeyBytesMax {
-		fmt.Fprintf(stderr, "warning: this key can never exist: it has %d bytes, and the limit is %d\n", len(key), kv.KeyBytesMax)
+		return withCode(exitUsage, fmt.Errorf("this key can never exist: it has %d bytes, and the limit is %d", len(key), kv.KeyBytesMax))
 	}
 	first, cancel := context.WithTimeout(ctx, w.timeout)
 	defer cancel()

@@ -106,7 +106,7 @@ func TestWatchAndTailEndWithTheirReaderAndReportMissingChanges(t *testing.T) {
 	counting.line()
 	require.Equal(t, exitNoResult, counting.terminate())
 	counting.awaitLog("stopped after 0 of 1 changes")
-	startStreamed(t, "kv", "watch", "-c", c.path, strings.Repeat("k", 5000)).awaitLog("this key can never exist")
+	oarlock(t, "kv", "watch", "-c", c.path, strings.Repeat("k", 5000)).fails(t, exitUsage, "this key can never exist")
 }
 
 func TestLockThatWasNeverRequestedIsNotReleased(t *testing.T) {

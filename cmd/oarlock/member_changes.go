@@ -111,9 +111,9 @@ func parseChangeArgs(words []string) (list []changeArg, err error) {
 	if len(list) == 0 {
 		return nil, errors.New("specify at least one server")
 	}
-	for _, word := range verbs { // Warn about a verb without a server id, which an unset variable in a script can cause.
+	for _, word := range verbs { // An unset variable in a script can leave a verb without a server.
 		if !slices.ContainsFunc(list, func(n changeArg) bool { return n.verb.word == word }) {
-			fmt.Fprintf(stderr, "warning: no server follows %q, so only the other changes are made\n", word)
+			return nil, fmt.Errorf("no server follows %q; name one, or leave the word out", word)
 		}
 	}
 	return list, nil
@@ -293,7 +293,7 @@ func noteUnchecked(parts []client.GroupChange) {
 }
 
 // withStoppedMembers adds to the error of a change why a new member has stopped, if that server still answers. If the change
-// has succeeded, it prints a warning instead.
+// has succeeded, such a member is an error by itself.
 func (g *adminCall) withStoppedMembers(failure error, changes []raft.Change) error {
 	for _, c := range changes {
 		if c.Member.Address == "" {
@@ -305,7 +305,7 @@ func (g *adminCall) withStoppedMembers(failure error, changes []raft.Change) err
 			if failure != nil {
 				return fmt.Errorf("%w (%s)", failure, stopped)
 			}
-			fmt.Fprintln(stderr, "warning:", stopped)
+			return fmt.Errorf("the change is made, but %s", stopped)
 		}
 	}
 	return failure

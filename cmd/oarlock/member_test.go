@@ -305,7 +305,7 @@ func TestFromZeroIsRefusedAfterTheMembershipHasChanged(t *testing.T) {
 	require.Zero(t, c.listMembers().Index)
 	require.Contains(t, oarlock(t, "member", "list", c.path).succeeds(t), "membership of entry 0, settled\n")
 	oarlock(t, "member", "plan", c.path, "demote", "2", "--from", "0").succeeds(t)
-	require.Contains(t, oarlock(t, "member", "plan", c.path, "remove", "demote", "2").stderr, `warning: no server follows "remove"`)
+	oarlock(t, "member", "remove", c.path, "demote", "2").fails(t, exitUsage, `no server follows "remove"`)
 	removed := c.followers()[0]
 	oarlock(t, "member", "remove", c.path, formatID(removed), "--from", "0").succeeds(t)
 	other := 6 - removed - c.leader()

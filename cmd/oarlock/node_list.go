@@ -34,7 +34,7 @@ const listHelp = "With --members, the server needs no CONFIG and no `oarlock ini
 type listFlags struct {
 	flags    *pflag.FlagSet
 	options  launch.Options
-	lists    []string // each value of --members
+	members  string
 	until    string
 	settings []string
 }
@@ -43,7 +43,7 @@ type listFlags struct {
 func withListFlags(c *cobra.Command, witness *bool) *cobra.Command {
 	l := &listFlags{flags: pflag.NewFlagSet("list", pflag.ContinueOnError)}
 	f, o := l.flags, &l.options
-	f.StringArrayVar(&l.lists, "members", nil, "all servers, this one included, as ID@HOST:PORT,…; replaces CONFIG")
+	f.StringVar(&l.members, "members", "", "all servers, this one included, as ID@HOST:PORT,…; replaces CONFIG")
 	f.StringVar(&o.Cluster, "cluster", "", "unique name of the cluster (required with --members)")
 	f.StringVar(&o.Dir, "data", "", "data directory of this server (required with --members)")
 	f.StringVar(&o.Listen, "listen", "", "address to listen on, if it differs from the one in --members")
@@ -54,6 +54,7 @@ func withListFlags(c *cobra.Command, witness *bool) *cobra.Command {
 	f.StringArrayVar(&l.settings, "set", nil, "set a key of the configuration file, as KEY=VALUE; repeatable (with --members)")
 	f.StringVar(&l.until, "until", "", "with --from-backup: "+untilHelp)
 	f.StringVar(&o.SettingsFile, "settings", "", "settings file, whose keys win over these flags (with --members)")
+	refuseRepeats(f.Lookup("members"))
 	c.Flags().AddFlagSet(f)
 	fromFile := c.RunE
 	c.RunE = func(c *cobra.Command, given []string) error {
@@ -85,8 +86,6 @@ func (l *listFlags) parse(c *cobra.Command, given []string) ([]raft.Member, erro
 	case slices.ContainsFunc([]string{"tls-certificate", "tls-key", "tls-authorities"}, c.Flags().Changed):
 		return nil, errors.New("the flags --tls-… are for clients; give a server its files with --set tls.certificate=FILE, " +
 			"--set tls.key=FILE and --set tls.authorities=FILE, or with [tls] in the file of --settings")
-	case l.flags.Changed("settings") && o.SettingsFile == "":
-		return nil, errors.New("--settings is empty; name a file, or leave the flag out")
 	case o.Cluster == "" && o.SettingsFile == "" || o.Dir == "":
 		return nil, errors.New("--members needs --cluster NAME and --data DIR")
 	case l.until != "" && o.InitialBackup == "":
@@ -97,9 +96,10 @@ func (l *listFlags) parse(c *cobra.Command, given []string) ([]raft.Member, erro
 		return nil, err
 	}
 	o.Until = archive.Point{Index: until.Until, Time: until.UntilTime}
-	members, err := l.lastList()
+	o.UntilText = l.until
+	members, err := launch.ParseMembers(l.members)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("--members: %w", err)
 	}
 	id, err := strconv.ParseUint(given[0], 10, 64)
 	o.ID = raft.ServerID(id)
@@ -114,34 +114,6 @@ func (l *listFlags) parse(c *cobra.Command, given []string) ([]raft.Member, erro
 		}
 		o.Settings[key] = value
 	}
-	return members, nil
-}
-
-// lastList returns the members of the last --members. If that has only one server, which an earlier list lacks, the lists
-// were meant to add up, and each server would begin a cluster of its own.
-func (l *listFlags) lastList() ([]raft.Member, error) {
-	last := l.lists[len(l.lists)-1]
-	members, err := launch.ParseMembers(last)
-	if err != nil {
-		return nil, fmt.Errorf("--members: %w", err)
-	}
-	if len(members) == 1 && strings.Contains(last, ",") {
-		fmt.Fprintf(stderr, "warning: --members %q has a comma but only one server, which can begin a cluster of its own; "+
-			"check for an empty variable\n", last)
-	}
-	if len(l.lists) == 1 {
-		return members, nil
-	}
-	inLast := func(m raft.Member) bool { return m.ID == members[0].ID }
-	stored, storeErr := datadir.Dir(l.options.Dir).HasStore() // The start reports the error.
-	for _, list := range l.lists {
-		earlier, err := launch.ParseMembers(list)
-		if err == nil && len(members) == 1 && !slices.ContainsFunc(earlier, inLast) && !stored && storeErr == nil {
-			return nil, errors.New("--members is repeated with lists that share no id, but only the last one counts; " +
-				"nothing was written: pass all servers in one --members")
-		}
-	}
-	fmt.Fprintf(stderr, "warning: --members is repeated, and only the last list counts: %s\n", last)
 	return members, nil
 }
 
@@ -199,7 +171,7 @@ func (l *listFlags) run(c *cobra.Command, given []string, witness bool) error {
 // exit status tells a supervisor not to restart it.
 func listError(err error) error {
 	if exitStatus("", err) == exitFailed {
-		for _, permanent := range []error{node.ErrMemberExists, fs.ErrNotExist, backup.ErrFormat, backup.ErrDamaged, backup.ErrVersion} {
+		for _, permanent := range []error{node.ErrMemberExists, node.ErrNotRestored, fs.ErrNotExist, backup.ErrFormat, backup.ErrDamaged, backup.ErrVersion} {
 			if errors.Is(err, permanent) {
 				return withCode(exitServerConfig, flagNamesError{err})
 			}

@@ -50,7 +50,11 @@ func (c listCluster) data(id int) string { return filepath.Join(c.dir, fmt.Sprin
 func (c listCluster) config(id int) string { return filepath.Join(c.data(id), "cluster.toml") }
 
 func (c listCluster) args(id int, flags ...string) []string {
-	return append([]string{"node", fmt.Sprint(id), "--members", c.members, "--cluster", c.name, "--data", c.data(id)}, flags...)
+	words := []string{"node", fmt.Sprint(id), "--members", c.members, "--data", c.data(id)}
+	if c.name != "" {
+		words = append(words, "--cluster", c.name)
+	}
+	return append(words, flags...)
 }
 
 func (c listCluster) start(id int, flags ...string) *testNode {
@@ -82,9 +86,10 @@ func TestNodeRefusesInvalidFlagsOfAListAndWritesNothing(t *testing.T) {
 		{c.args(1, "-c", "cluster.toml"), exitServerUsage, "--members replaces CONFIG and --init"},
 		{c.args(1, "--init"), exitServerUsage, "--members replaces CONFIG and --init"},
 		{c.args(1, "--tls-key", "server.key"), exitServerUsage, "--set tls.key=FILE"},
-		{c.args(1, "--cluster="), exitServerUsage, "--members needs --cluster NAME and --data DIR"},
-		{c.args(1, "--data="), exitServerUsage, "--members needs --cluster NAME and --data DIR"},
-		{c.args(1, "--members="), exitServerUsage, `--members: member "" is not ID@HOST:PORT`},
+		{c.args(1, "--cluster="), exitServerUsage, "--cluster is empty"},
+		{[]string{"node", "1", "--members", c.members}, exitServerUsage, "--members needs --cluster NAME and --data DIR"},
+		{c.args(1, "--members", c.members), exitServerUsage, "the flag is repeated"},
+		{slices.Replace(c.args(1), 3, 4, c.members+","), exitServerUsage, "lacks a member before or after a comma"},
 		{c.args(1, "--from-backup="), exitServerUsage, "--from-backup is empty"},
 		{c.args(1, "--set", "log.repair"), exitServerUsage, `--set "log.repair" is not KEY=VALUE`},
 		{c.args(1, "--set", "log.repiar=true"), exitServerConfig, `--set: config: log.repiar: unknown key`},
@@ -199,9 +204,8 @@ func TestServersThatListOnlyThemselvesAreAddedAndReplacedByCommands(t *testing.T
 	members := strings.Split(c.members, ",")
 	start := func(id int) *testNode {
 		alone := c
-		alone.members = members[id-1] + ","
+		alone.members = members[id-1]
 		n := alone.start(id, "--no-bootstrap")
-		n.awaitLog("has a comma but only one server")
 		n.awaitLog(fmt.Sprintf("run `oarlock member replace %d`", id))
 		return n
 	}

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
 	"syscall"
 	"testing"
 
@@ -36,35 +35,6 @@ func TestNodeTakesItsClusterAndLogLevelsFromTheSettingsFile(t *testing.T) {
 	server.awaitLog(`"levels":"tcp=warn"`)
 	require.Zero(t, server.terminate())
 	oarlock(t, c.args(1, "--cluster=shop")...).fails(t, exitServerConfig, "(--settings)")
-}
-
-func TestRepeatedMembersFlagBeginsNoClusterFromHalfAList(t *testing.T) {
-	slowtest.Mark(t)
-	t.Parallel()
-	c := newListCluster(t, "shop", 2)
-	self, other, _ := strings.Cut(c.members, ",")
-	split := c
-	split.members = other
-	oarlock(t, split.args(1, "--members", self)...).fails(t, exitServerUsage, "share no id")
-	require.NoDirExists(t, c.data(1))
-	for _, accepted := range []listCluster{c, split} { // The first lists share an id, and then there is a store.
-		server := accepted.start(1, "--members", self)
-		server.awaitLog("only the last list counts")
-		c.awaitReady(1)
-		require.Zero(t, server.terminate())
-	}
-}
-
-func TestLaterListOfSeveralServersOverridesADefault(t *testing.T) {
-	slowtest.Mark(t)
-	t.Parallel()
-	c := newListCluster(t, "shop", 2)
-	withDefault := c
-	withDefault.members = "9@127.0.0.1:1"
-	for id := 1; id <= 2; id++ {
-		withDefault.start(id, "--members", c.members).awaitLog("only the last list counts")
-	}
-	c.awaitReady(2)
 }
 
 func TestNodeOfAListRestoresAnEarlierState(t *testing.T) {

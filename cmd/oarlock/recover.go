@@ -27,6 +27,7 @@ type recoverFlags struct {
 	confirm    string
 	force      bool
 	partial    bool
+	acceptLoss bool
 	dryRun     bool
 	json       bool
 	group      groupFlag
@@ -78,7 +79,9 @@ func newRecover() *cobra.Command {
 	c.Flags().BoolVar(&f.force, "force", false, forceBackupHelp)
 	c.Flags().BoolVar(&f.partial, "partial", false, "leave out groups without a usable copy, instead of failing")
 	c.Flags().StringVar(&f.fromBackup, "from-backup", "", "with CONFIG: take the shard's data from this backup `FILE` or archive")
-	c.Flags().StringVar(&f.compare, "compare", "", "report whether this backup `FILE` or archive is newer (default: the archive in CONFIG)")
+	c.Flags().StringVar(&f.compare, "compare", "", "fail if this backup `FILE` or archive is newer (default: the archive in CONFIG)")
+	refuseRepeats(c.Flag("compare"))
+	c.Flags().BoolVar(&f.acceptLoss, "accept-loss", false, "recover even if a backup or an archive is newer, or --compare cannot be read")
 	c.Flags().StringVar(&f.until, "until", "", "with --from-backup: "+untilHelp)
 	c.Flags().BoolVar(&f.otherCluster, "other-cluster", false, "with --from-backup: accept a backup from a different cluster")
 	c.Flags().BoolVar(&f.empty, "empty", false, "with CONFIG: give up the shard's data, and start it empty")
@@ -101,10 +104,9 @@ func (f recoverFlags) run(c *cobra.Command, given []string) error {
 		return errJSONCannotAsk
 	case running:
 		path := append(given, configFlag(c))[0]
-		if err := refuseSecondConfig(c, path); err != nil {
+		if err := cmp.Or(refuseSecondConfig(c, path), refuseTwoDefaults(c, path)); err != nil {
 			return err
 		}
-		warnOfHiddenConfig(c, path)
 		view := object{"dry_run": f.dryRun}
 		if err := recoverShard(c.Context(), path, f, view); errors.Is(err, errDryRun) {
 			fmt.Fprintln(textOutput(f.json), dryRunOutcome)
@@ -122,7 +124,9 @@ func (f recoverFlags) run(c *cobra.Command, given []string) error {
 		path = configFileOf(given[max(at, 0)])
 	}
 	if f.compare == "" {
-		warnOfHiddenConfig(c, configFlag(c))
+		if err := refuseTwoDefaults(c, configFlag(c)); err != nil {
+			return err
+		}
 	}
 	return recoverCluster(c.Context(), given, path, f)
 }
@@ -152,9 +156,9 @@ func recoverCluster(ctx context.Context, dirs []string, configPath string, f rec
 	warnOfDamage(r)
 	if f.json && f.outputFile == "" {
 		if f.compare != "" {
-			f.compareDirectories(ctx, configPath, r)
+			_, err = f.compareDirectories(ctx, configPath, r)
 		}
-		return errors.Join(r.CheckSources(), printJSON(recoveryObject(r)))
+		return errors.Join(err, r.CheckSources(), printJSON(recoveryObject(r)))
 	}
 	if err := errors.Join(r.CheckSources(), printRecovery(noticeOutput(f.json), r)); err != nil {
 		return err
@@ -167,7 +171,10 @@ func recoverCluster(ctx context.Context, dirs []string, configPath string, f rec
 		fmt.Fprintf(stderr, "warning: the directories of the servers %v are missing, and may have newer acknowledged writes. "+
 			"Pass every directory that still exists, also that of a witness\n", absent)
 	}
-	instead := f.compareDirectories(ctx, configPath, r)
+	instead, err := f.compareDirectories(ctx, configPath, r)
+	if err != nil {
+		return err
+	}
 	if f.outputFile == "" {
 		printRecoveryDryRun(r)
 		return nil

@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"path/filepath"
@@ -22,8 +23,11 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// A backup can have acknowledged writes that the remaining replicas lack. The comparison only warns
+// A backup can have acknowledged writes that the remaining replicas lack. A recovery drops them only with --accept-loss
 // (design/shards.md#recovery).
+
+var errNewerSource = errors.New("the recovery would drop writes that another source has, and nothing was changed; " +
+	"use that source, or give up those writes with --accept-loss")
 
 // configuredArchiveWait limits how long a recovery reads an archive that only the configuration file names.
 const configuredArchiveWait = 10 * time.Second
@@ -34,10 +38,10 @@ type groupEnds = map[raft.GroupID]wire.Position
 
 // readCompared returns the last entries in the source of --compare, or else in the configured archive. ends is nil if there
 // is no such source, or after a warning. conf may be nil, and group is 0 for all groups.
-func (f recoverFlags) readCompared(ctx context.Context, conf *config.Config, cluster raft.ClusterID, group raft.GroupID) (location string, ends groupEnds) {
+func (f recoverFlags) readCompared(ctx context.Context, conf *config.Config, cluster raft.ClusterID, group raft.GroupID) (location string, ends groupEnds, _ error) {
 	if location = f.compare; location == "" {
 		if conf == nil || conf.Archive.Directory == "" {
-			return "", nil
+			return "", nil, nil
 		}
 		if location = conf.Archive.Directory; !filepath.IsAbs(location) {
 			location = filepath.Join(filepath.Dir(conf.Path()), location)
@@ -59,10 +63,19 @@ func (f recoverFlags) readCompared(ctx context.Context, conf *config.Config, clu
 		done <- err
 	}(location)
 	if err := awaitComparison(ctx, location, &progress, done); err != nil {
-		fmt.Fprintf(stderr, "warning: cannot compare with the backup or archive: %v\n", err)
-		return "", nil
+		return "", nil, f.failComparison(fmt.Errorf("cannot compare with the backup or archive: %w", err))
 	}
-	return location, read
+	return location, read, nil
+}
+
+// failComparison returns the error of a comparison that the user has asked for. Otherwise it only warns, because the
+// configured archive is often on one of the lost machines.
+func (f recoverFlags) failComparison(err error) error {
+	if f.compare != "" && !f.acceptLoss {
+		return fmt.Errorf("%w; nothing was changed: correct --compare, or recover without a comparison with --accept-loss", err)
+	}
+	fmt.Fprintln(stderr, "warning:", err)
+	return nil
 }
 
 // awaitComparison returns the result from done. Until then, it prints how much of the source has been read.
@@ -99,15 +112,26 @@ func describeEnd(p wire.Position) string {
 	return fmt.Sprintf("entry %d of term %d", p.Index, p.Term)
 }
 
-// compareShardSources reports whether another source is newer than the data that a shard will get.
-func (f recoverFlags) compareShardSources(ctx context.Context, conf *config.Config, r client.Recovery) {
-	location, ends := f.readCompared(ctx, conf, conf.Cluster, r.Old)
+// compareShardSources fails if another source is newer than the data that a shard will get.
+func (f recoverFlags) compareShardSources(ctx context.Context, conf *config.Config, r client.Recovery) error {
+	location, ends, err := f.readCompared(ctx, conf, conf.Cluster, r.Old)
+	if err == nil && location != "" && ends[r.Old].Index == 0 {
+		err = f.failComparison(fmt.Errorf("cannot compare with %s, which lacks the shard's current group", location))
+	}
+	if err != nil {
+		return err
+	}
 	command := fmt.Sprintf("oarlock recover %s --group %d", shellWord(conf.Path()), r.Old)
-	fmt.Fprintln(stderr, f.judgeShardSources(admin.SourcesOf(r), location, ends[r.Old], command))
+	verdict, isNewer := f.judgeShardSources(admin.SourcesOf(r), location, ends[r.Old], command)
+	fmt.Fprintln(stderr, verdict)
+	if givesUpWrites := f.acceptLoss || f.empty || f.until != ""; isNewer && !givesUpWrites {
+		return errNewerSource
+	}
+	return nil
 }
 
 // judgeShardSources returns the result of the comparison. stored is the last entry at location, or zero.
-func (f recoverFlags) judgeShardSources(s admin.RecoverySources, location string, stored wire.Position, command string) string {
+func (f recoverFlags) judgeShardSources(s admin.RecoverySources, location string, stored wire.Position, command string) (verdict string, isNewer bool) {
 	var name, end, flag string
 	switch {
 	case s.BackedUp > max(s.Chosen.Index, s.Copy.Index, stored.Index):
@@ -117,34 +141,32 @@ func (f recoverFlags) judgeShardSources(s admin.RecoverySources, location string
 	case s.Chosen.Before(s.Copy):
 		name, end, flag = fmt.Sprint("the copy on server ", s.CopyServer), describeEnd(s.Copy), fmt.Sprint("--use ", s.CopyServer)
 	case stored.Index != 0:
-		return fmt.Sprintf("%s is not newer than the chosen data: it ends at %s", location, describeEnd(stored))
+		return fmt.Sprintf("%s is not newer than the chosen data: it ends at %s", location, describeEnd(stored)), false
 	case f.fromBackup != "" && s.CopyServer != 0:
-		return fmt.Sprintf("the copy on server %d is not newer than the chosen data: it ends at %s", s.CopyServer, describeEnd(s.Copy))
-	case location != "":
-		return fmt.Sprintf("warning: cannot compare with %s, which lacks the shard's current group", location)
+		return fmt.Sprintf("the copy on server %d is not newer than the chosen data: it ends at %s", s.CopyServer, describeEnd(s.Copy)), false
 	default:
-		return compareAdvice
+		return compareAdvice, false
 	}
 	if s.Chosen.Index == 0 {
-		return fmt.Sprintf("warning: %s ends at %s, and may be newer than the chosen data; to use it, run:\n  %s %s", name, end, command, flag)
+		return fmt.Sprintf("warning: %s ends at %s, and may be newer than the chosen data; to use it, run:\n  %s %s", name, end, command, flag), true
 	}
 	return fmt.Sprintf("warning: %s is newer: it ends at %s, and the chosen data at %s; to keep those writes, run instead:\n  %s %s",
-		name, end, describeEnd(s.Chosen), command, flag)
+		name, end, describeEnd(s.Chosen), command, flag), true
 }
 
-// compareDirectories reports the groups for which a backup is newer than the data directories. path is the
+// compareDirectories fails if a backup is newer than the data directories for any group. path is the
 // configuration file, which need not exist. If the backup should replace the recovered file, instead says how.
-func (f recoverFlags) compareDirectories(ctx context.Context, path string, r *offline.Recovery) (instead string) {
+func (f recoverFlags) compareDirectories(ctx context.Context, path string, r *offline.Recovery) (instead string, _ error) {
 	var conf *config.Config
 	if f.compare == "" {
 		conf, _ = config.Load(path) // A recovery needs no configuration, and compareAdvice says that nothing was compared.
 	}
-	location, ends := f.readCompared(ctx, conf, r.Cluster, f.group.id)
+	location, ends, err := f.readCompared(ctx, conf, r.Cluster, f.group.id)
 	if ends == nil {
-		if f.outputFile != "" {
+		if f.outputFile != "" && err == nil {
 			fmt.Fprintln(stderr, compareAdvice)
 		}
-		return ""
+		return "", err
 	}
 	var newer []raft.GroupID
 	older, source := 0, shellWord(location)
@@ -160,7 +182,8 @@ func (f recoverFlags) compareDirectories(ctx context.Context, path string, r *of
 			older++
 		}
 	}
-	if len(ends) > 0 && f.group.id == 0 {
+	hasMoreGroups := len(ends) > 0 && f.group.id == 0
+	if hasMoreGroups {
 		fmt.Fprintf(stderr, "warning: only %s has the groups %s\n", location, wire.NameGroups(slices.Sorted(maps.Keys(ends))))
 	}
 	switch {
@@ -180,7 +203,10 @@ func (f recoverFlags) compareDirectories(ctx context.Context, path string, r *of
 		}
 	}
 	fmt.Fprint(stderr, instead)
-	return instead
+	if (len(newer) > 0 || hasMoreGroups) && !f.acceptLoss {
+		return "", errNewerSource
+	}
+	return instead, nil
 }
 
 // shellWord quotes a path for a suggested command, if that is necessary.

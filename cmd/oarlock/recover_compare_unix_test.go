@@ -34,7 +34,7 @@ func TestComparisonWithASlowSourceShowsProgress(t *testing.T) {
 	n.awaitLog("/dev/stdin is not newer")
 }
 
-func TestRecoveryEndsWithTheStepsForANewerSource(t *testing.T) {
+func TestRecoveryDropsTheWritesOfANewerSourceOnlyWithConsent(t *testing.T) {
 	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
@@ -47,7 +47,15 @@ func TestRecoveryEndsWithTheStepsForANewerSource(t *testing.T) {
 	oarlock(t, "backup", c.path, newer).succeeds(t)
 	c.stop()
 
-	result, _ := c.recoverToNewFile("--compare", newer, stale)
+	for source, why := range map[string]string{newer: "would drop writes", newer + ".mistyped": "cannot compare"} {
+		for _, mode := range []string{"--dry-run=false", "--dry-run", "--json"} {
+			result, file := c.recoverToNewFile("--compare", source, stale, mode)
+			result.fails(t, exitFailed, why, source, "--accept-loss")
+			require.NoFileExists(t, file)
+		}
+		oarlock(t, "recover", stale, "--compare", source, "--json").fails(t, exitFailed, why)
+	}
+	result, _ := c.recoverToNewFile("--compare", newer, stale, "--accept-loss")
 	require.Contains(t, result.succeeds(t), "create a new cluster from it: oarlock init CONFIG")
 	require.Regexp(t, `lacks writes .* instead:\n.*newer\.backup'?\n$`, result.stderr)
 	result, _ = c.recoverToNewFile("--compare", newer, c.dataDir(1))

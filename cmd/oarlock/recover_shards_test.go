@@ -188,7 +188,9 @@ func (c *testCluster) archiveWrite(group raft.GroupID, word string) (dir string)
 func TestRecoveryNamesTheNewestSource(t *testing.T) {
 	long, late := wire.Position{Term: 2, Index: 30}, wire.Position{Term: 3, Index: 26}
 	judge := func(s admin.RecoverySources, stored wire.Position) string {
-		return recoverFlags{}.judgeShardSources(s, "my archive", stored, "recover")
+		verdict, isNewer := recoverFlags{}.judgeShardSources(s, "my archive", stored, "recover")
+		require.Equal(t, strings.HasPrefix(verdict, "warning"), isNewer, verdict)
+		return verdict
 	}
 	require.Equal(t, "warning: my archive is newer: it ends at entry 26 of term 3, and the chosen data at entry 30 of term 2; "+
 		"to keep those writes, run instead:\n  recover --from-backup 'my archive'", judge(admin.RecoverySources{Chosen: long, Copy: long}, late))
@@ -241,8 +243,11 @@ func TestShardIsRecoveredFromItsLastServerAndTheOldGroupStaysClosed(t *testing.T
 	require.NoError(t, err)
 	withArchive := c.path + ".archive"
 	require.NoError(t, os.WriteFile(withArchive, []byte(strings.Replace(string(text), `# directory = ""`, fmt.Sprintf("directory = %q", dir), 1)), 0o600))
-	testcluster.Wait(t, "the shard can be recovered", func() bool { return oarlock(t, append(args, "--dry-run")...).code == 0 })
-	require.Contains(t, oarlock(t, "recover", withArchive, "--group", "users/0", "--dry-run").stderr, advice)
+	accepting := append(slices.Clone(args), "--accept-loss")
+	testcluster.Wait(t, "the shard can be recovered", func() bool { return oarlock(t, append(accepting, "--dry-run")...).code == 0 })
+	c.runConfirmed("recover", withArchive, "--group", "users/0").fails(t, exitFailed, advice, "would drop writes")
+	c.runConfirmed(append(args, "--compare", dir+"-lost")...).fails(t, exitFailed, "cannot compare", "--accept-loss")
+	args = slices.Clip(accepting)
 	unreadable := oarlock(t, append(args, "--dry-run", "--compare", dir+"-lost", "--json")...)
 	require.Equal(t, true, decoded[object](t, unreadable)["dry_run"])
 	require.Contains(t, unreadable.stderr, "cannot compare")

@@ -98,7 +98,7 @@ func TestEveryCommandNeedsOnlyAnAddressAfterTLSIsTurnedOn(t *testing.T) {
 	oarlock(t, "member", "wait", c.address(3)).succeeds(t)
 	oarlock(t, "kv", "-c", c.data(2), "put", "a:1", "plain").succeeds(t)
 	hidden := oarlockWith(t, []string{serversVariable + "=" + c.address(1), "OARLOCK_CONFIG=" + c.config(1)}, "status")
-	require.Contains(t, hidden.stderr, "ignores $"+serversVariable)
+	require.Zero(t, hidden.code, "both variables name this cluster: %s", hidden.stderr)
 
 	oarlock(t, "certs", c.dir, "--cluster", c.name, "--members", c.members, "--client", "ops", "--client", "app", "--client", "guest").succeeds(t)
 	for i, server := range servers {

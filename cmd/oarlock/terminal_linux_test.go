@@ -106,18 +106,24 @@ func inTerminal(t *testing.T, c *testCluster, line string, more ...string) (show
 	return string(text), command.ProcessState.ExitCode()
 }
 
-func TestVerbAsAFileNameWorksWithAWarning(t *testing.T) {
+func TestVerbAsAFileNameIsRefusedEvenIfThatFileExists(t *testing.T) {
 	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
-	for _, file := range []string{"list", "list", "./list"} {
-		shown, status := inTerminal(t, c, "backup", file)
-		require.Zero(t, status, shown)
-		require.FileExists(t, filepath.Join(filepath.Dir(c.path), file))
-		for _, text := range []string{"copied to ./list", "did you mean `oarlock backup --info PATH`?"} {
-			require.Equal(t, file == "list", strings.Contains(shown, text), shown)
-		}
+	refused := func(command string) {
+		shown, status := inTerminal(t, c, command, "list")
+		require.Equal(t, exitUsage, status, shown)
+		require.Contains(t, shown, "did you mean `oarlock backup --info PATH`?")
 	}
+	refused("backup")
+	refused("archive")
+	file := filepath.Join(filepath.Dir(c.path), "list")
+	_, err := os.Lstat(file)
+	require.ErrorIs(t, err, os.ErrNotExist)
+	shown, status := inTerminal(t, c, "backup", "./list")
+	require.Zero(t, status, shown)
+	require.FileExists(t, file)
+	refused("backup")
 }
 
 func TestShardHasItsNameInATerminalAndItsIDInAPipe(t *testing.T) {

@@ -352,7 +352,7 @@ func (w *world) recoverCluster() {
 	w.service.suspend()
 	w.recoverDamaged(ended, lost)
 	file := w.newBackupFile()
-	args := []string{"recover", "--to", file, "--confirm", w.cluster.id.String()}
+	args := []string{"recover", "--to", file, "--accept-loss", "--confirm", w.cluster.id.String()}
 	for _, s := range shuffled(w, w.cluster.servers)[lost:] {
 		args = append(args, s.dir())
 	}

@@ -31,7 +31,7 @@ func (w *world) recoverDamaged(ended moment, spared int) {
 		mustWork = mustWork && !strings.HasSuffix(path, ".record") // A damaged record can count as a quarantine.
 	}
 	file := w.newBackupFile()
-	args := []string{"recover", "--to", file, "--confirm", w.cluster.id.String()}
+	args := []string{"recover", "--to", file, "--accept-loss", "--confirm", w.cluster.id.String()}
 	for _, s := range servers {
 		args = append(args, s.dir())
 	}

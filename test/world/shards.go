@@ -261,7 +261,7 @@ func (w *world) recoverEach(holders [][]*server, lost []*server) state {
 	w.allow(10 * time.Second)
 	for shard, servers := range holders {
 		if len(without(servers, lost...)) == 1 {
-			w.must("recover", w.cluster.file, "--group", fmt.Sprint(setName, "/", shard), "--confirm", w.cluster.id.String())
+			w.must("recover", w.cluster.file, "--group", fmt.Sprint(setName, "/", shard), "--accept-loss", "--confirm", w.cluster.id.String())
 		}
 	}
 	s := w.readCluster(w.cluster)
