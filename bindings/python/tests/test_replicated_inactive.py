@@ -262,6 +262,70 @@ def test_no_command_or_query_sees_an_early_write_to_an_outer_field(atomic):
     assert noted(new, DISCARDED) == ["After.calls", "After.limits", "After.marks", "After.seen"]
 
 
+@oarlock.replicated(application="tally")
+@dataclass
+class Tally:
+    votes: list[int] = field(default_factory=list)
+
+    @oarlock.command
+    def vote(self, n: int) -> int:
+        self.votes.append(n)
+        return len(self.votes)
+
+
+def assert_runs_like_tally(release):
+    items = oarlock.Replica(Tally).schema()
+    old, new = (start(oarlock.Replica(kind), items, 3) for kind in (Tally, release))
+    for index in range(1, 7):
+        if index == 4:
+            new = start(oarlock.Replica(release), items, 3, old)
+        entry = oarlock.Entry(index, 1, 0, call("vote", N=index))
+        assert new.apply(entry) == old.apply(entry)
+        assert new.state_hash() == old.state_hash()
+
+
+class DottedDict(dict):
+    __getattr__ = dict.__getitem__  # So deepcopy raises KeyError.
+
+
+class Delegate:
+    def __init__(self):
+        self.target = {}
+
+    def __getattr__(self, name):  # So deepcopy raises RecursionError.
+        return getattr(self.target, name)
+
+
+@pytest.mark.parametrize("make", [DottedDict, Delegate])
+def test_a_new_attribute_that_cannot_be_copied_fails_no_command(make):
+    @oarlock.replicated
+    @dataclass
+    class Release(Tally):
+        def __post_init__(self):
+            self.options = make()
+
+    assert_runs_like_tally(Release)
+
+
+def test_a_command_reaches_an_active_field_through_a_new_attribute():
+    @oarlock.replicated
+    @dataclass
+    class Release(Tally):
+        def __post_init__(self):
+            self.boxes = {"main": self.votes}
+
+        @oarlock.after_restore
+        def link(self):
+            self.boxes = {"main": self.votes}
+
+        @oarlock.command
+        def vote(self, n: int) -> int:
+            self.boxes["main"].append(n)
+            return len(self.votes)
+
+    assert_runs_like_tally(Release)
+
+
 def test_below_level_3_a_command_sees_an_early_write():
     before, after = purse_classes(atomic=False)
     replica = start(oarlock.Replica(after), oarlock.Replica(before).schema(), 2)

@@ -62,27 +62,29 @@ class OuterFields:
         for name in self._names:
             value = own.get(name, _UNSET)
             if name not in self._given or value is not self._given[name]:
-                self._initial[name], self._given[name] = self._initial_of(value), value
+                self._initial[name], self._given[name] = self._initial_of(value, own), value
 
-    def _initial_of(self, value: Any) -> _Initial:
+    def _initial_of(self, value: Any, own: dict[str, Any]) -> _Initial:
         if value is _UNSET or isinstance(value, Table):  # An inactive table refuses every write.
             return _Initial(value, b"", False, {})
         fingerprint = self._fingerprint(value)
         if type(value) not in SCALARS and (fingerprint or _is_container(value)):
-            shared = self._shared_objects(value)
-            with contextlib.suppress(TypeError, copy.Error):  # It holds something like an open file, which no snapshot would keep either.
+            # An open file or a __getattr__ can make a copy raise anything. The command must not fail, because other programs run it.
+            with contextlib.suppress(Exception):
+                shared = self._shared_objects(value, {id(active) for name, active in own.items() if name not in self._names})
                 return _Initial(copy.deepcopy(value, dict(shared)), fingerprint, True, shared)
         return _Initial(value, fingerprint, False, {})
 
-    def _shared_objects(self, value: Any) -> dict[int, Any]:
-        """Finds the locks, the loggers, the tables and the references to the outermost object."""
+    def _shared_objects(self, value: Any, active: set[int]) -> dict[int, Any]:
+        """Finds the locks, the loggers, the tables, and the references to the outermost object or to the values of its
+        ``active`` fields. Commands may write through those."""
         shared, seen, pending = {}, set(), [value]
         while pending:
             item = pending.pop()
             if type(item) in SCALARS or isinstance(item, type) or id(item) in seen:
                 continue
             seen.add(id(item))
-            if isinstance(item, (*RESOURCES, Table, self._root.cls)):
+            if id(item) in active or isinstance(item, (*RESOURCES, Table, self._root.cls)):
                 shared[id(item)] = item
                 continue
             if isinstance(item, _CONTAINERS):
