@@ -15,11 +15,13 @@ from typing import Any
 
 import pytest
 import test_replicated_outside
-from conftest import SEED
+from conftest import SEED, TIMEOUT
 from one_replica import OneReplica, marked
 from test_replicated_mistakes import desk
 
 import oarlock
+import oarlock.collections
+from oarlock.testing import Cluster
 
 load = test_replicated_outside.load
 Load = Callable[[str], ModuleType]
@@ -119,6 +121,29 @@ def test_a_program_with_its_own_decimal_context_is_refused(load: Load) -> None:
             oarlock.Replica(kind)
     with OneReplica(kind).connect() as proxy:
         assert proxy.step(1) == repr(decimal.Decimal(1) / 3)
+
+
+def test_a_collection_starts_under_any_decimal_context() -> None:
+    with decimal.localcontext() as context:
+        context.prec = 3
+        with OneReplica(oarlock.collections.Counter).connect() as counter:
+            assert counter.add(12345) == 12345
+
+
+def test_a_decimal_context_that_a_state_machine_has_set_refuses_no_class(load: Load) -> None:
+    """The same thread creates the replicas of shards, and runs the commands of groups below level 3."""
+    kind = load(desk("", result="n")).Desk
+
+    class Host(oarlock.StateMachine):
+        def apply(self, entry: oarlock.Entry) -> bytes:
+            decimal.getcontext().prec = 3
+            return oarlock.Replica(kind).model.kind.__name__.encode()
+
+        def query(self, request: bytes) -> bytes:
+            return b""
+
+    with Cluster(Host, 1) as cluster:
+        assert cluster.client().propose(b"create", TIMEOUT) == b"Desk"
 
 
 @pytest.mark.parametrize(("rules", "later"), [("level 3", "0." + "3" * 28), ("finalized", "0.33")])
