@@ -6,40 +6,20 @@ import (
 	"strings"
 	"unicode"
 	"unicode/utf8"
+
+	"github.com/oarlock/oarlock/internal/text/textfile"
 )
 
-// asUTF8 returns a file's text without the byte-order mark that some editors write. TOML must be UTF-8. For another
-// encoding, the error names the encoding, because the parser would only report a strange character.
-func asUTF8(content []byte) ([]byte, *Error) {
-	const way = "; save it as UTF-8"
-	content = bytes.TrimPrefix(content, []byte("\xef\xbb\xbf"))
-	switch {
-	case bytes.HasPrefix(content, []byte("\xff\xfe\x00\x00")) || bytes.HasPrefix(content, []byte("\x00\x00\xfe\xff")):
-		return nil, &Error{Text: "the file is in UTF-32" + way}
-	case bytes.HasPrefix(content, []byte("\xff\xfe")) || bytes.HasPrefix(content, []byte("\xfe\xff")) || everyOtherByteIsZero(content):
-		return nil, &Error{Text: "the file is in UTF-16" + way}
-	case !utf8.Valid(content) && bytes.ContainsFunc(content, func(r rune) bool { return r < '\t' }):
-		return nil, &Error{Text: "the file is not text; give the cluster's configuration file, and check the order of the arguments"}
+// decodeText returns the text of a file that may be a configuration.
+func decodeText(content []byte) ([]byte, *Error) {
+	if mistake := refuseOtherFile(content); mistake != nil {
+		return nil, mistake
 	}
-	for line, rest := 1, content; len(rest) > 0; line++ {
-		text, after, _ := bytes.Cut(rest, []byte("\n"))
-		if !utf8.Valid(text) {
-			return nil, &Error{Line: line, Text: fmt.Sprintf("%q is not UTF-8: the file uses a different encoding, "+
-				"such as Windows-1252 or Latin-1%s", text, way)}
-		}
-		rest = after
+	text, err := textfile.Decode(content)
+	if err != nil {
+		return nil, &Error{Line: 1 + bytes.Count(text, []byte("\n")), Text: err.Error()}
 	}
-	return content, nil
-}
-
-// everyOtherByteIsZero recognizes UTF-16 without a byte-order mark. It relies on the file beginning with ASCII
-// characters.
-func everyOtherByteIsZero(content []byte) bool {
-	if len(content) < 4 {
-		return false
-	}
-	low, high := content[0] == 0 && content[2] == 0, content[1] == 0 && content[3] == 0
-	return low != high
+	return text, refuseCostlyKeys(text)
 }
 
 // describeSyntaxError improves the parser's message for a position, whose line and column count from 1. The parser

@@ -4,13 +4,16 @@ import (
 	"encoding/binary"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 	"unicode/utf16"
 
 	"github.com/stretchr/testify/require"
+	"pgregory.net/rapid"
 
+	"github.com/oarlock/oarlock/internal/text/textfile"
 	"github.com/oarlock/oarlock/internal/text/units"
 )
 
@@ -27,10 +30,12 @@ func TestFileWithBOMOrCRLFIsRead(t *testing.T) {
 	want, err := Parse("c.toml", []byte(threeMemberFile))
 	require.NoError(t, err)
 	for name, text := range map[string]string{
-		"byte-order mark":     "\ufeff" + threeMemberFile,
-		"Windows' line ends":  strings.ReplaceAll(threeMemberFile, "\n", "\r\n"),
-		"both":                "\ufeff" + strings.ReplaceAll(threeMemberFile, "\n", "\r\n"),
-		"no end of last line": strings.TrimSpace(threeMemberFile),
+		"byte-order mark":          "\ufeff" + threeMemberFile,
+		"Windows' line ends":       strings.ReplaceAll(threeMemberFile, "\n", "\r\n"),
+		"both":                     "\ufeff" + strings.ReplaceAll(threeMemberFile, "\n", "\r\n"),
+		"UTF-16, little end first": string(encodeUTF16("\ufeff"+threeMemberFile, binary.LittleEndian)),
+		"UTF-16, big end first":    string(encodeUTF16("\ufeff"+threeMemberFile, binary.BigEndian)),
+		"no end of last line":      strings.TrimSpace(threeMemberFile),
 	} {
 		got, err := Parse("c.toml", []byte(text))
 		require.NoError(t, err, name)
@@ -46,12 +51,11 @@ func TestErrorNamesTheWrongEncoding(t *testing.T) {
 		content []byte
 		want    string
 	}{
-		"UTF-16, little end first":  {encodeUTF16("\ufeff"+threeMemberFile, binary.LittleEndian), "c.toml: the file is in UTF-16; save it as UTF-8"},
-		"UTF-16, big end first":     {encodeUTF16("\ufeff"+threeMemberFile, binary.BigEndian), "c.toml: the file is in UTF-16; save it as UTF-8"},
-		"UTF-16 without its mark":   {encodeUTF16(threeMemberFile, binary.LittleEndian), "c.toml: the file is in UTF-16; save it as UTF-8"},
-		"UTF-16 BE without a mark":  {encodeUTF16(threeMemberFile, binary.BigEndian), "c.toml: the file is in UTF-16; save it as UTF-8"},
-		"UTF-32":                    {[]byte("\xff\xfe\x00\x00[\x00\x00\x00"), "c.toml: the file is in UTF-32; save it as UTF-8"},
-		"a code page, in a comment": {[]byte("[cluster]\n# f\xfcr M\xfcnchen\n"), `c.toml:2: "# f\xfcr M\xfcnchen" is not UTF-8: the file uses a different encoding, such as Windows-1252 or Latin-1; save it as UTF-8`},
+		"UTF-16 without its mark":   {encodeUTF16(threeMemberFile, binary.LittleEndian), "UTF-16 without a byte-order mark; save it as UTF-8"},
+		"UTF-16 BE without a mark":  {encodeUTF16(threeMemberFile, binary.BigEndian), "UTF-16 without a byte-order mark; save it as UTF-8"},
+		"UTF-16 that is cut":        {[]byte("\xff\xfe\n\x00#"), "c.toml:2: the file is in UTF-16, but has an incomplete character"},
+		"UTF-32":                    {[]byte("\xff\xfe\x00\x00[\x00\x00\x00"), "is in UTF-32"},
+		"a code page, in a comment": {[]byte("[cluster]\n# f\xfcr M\xfcnchen\n"), "c.toml:2: the text is not UTF-8; save the file as UTF-8"},
 	} {
 		_, err := Parse("c.toml", c.content)
 		require.ErrorContains(t, err, c.want, name)
@@ -142,6 +146,7 @@ member = [{id = 1, address = "127.0.0.1:7101", data = "one"}]`
 	}{
 		"as init writes it":          {threeMemberFile, true},
 		"as Windows' Notepad does":   {"\ufeff" + strings.ReplaceAll(strings.TrimSpace(threeMemberFile), "\n", "\r\n"), true},
+		"in UTF-16":                  {string(encodeUTF16("\ufeff"+inline+"\n# the end", binary.LittleEndian)), false},
 		"with its members in a list": {inline, false},
 	} {
 		path := filepath.Join(t.TempDir(), "c.toml")
@@ -161,4 +166,33 @@ member = [{id = 1, address = "127.0.0.1:7101", data = "one"}]`
 		require.Error(t, absent, name)
 		require.Len(t, conf.Members, 1, name)
 	}
+}
+
+// The oracle is package utf16: a file is valid if its units survive a round trip.
+func TestTextIsDecodedExactlyOrRefused(t *testing.T) {
+	units := rapid.SampledFrom([]uint16{'a', '\n', 0xe9, 0xd83d, 0xde00, 0xfffd, 0xfdff, 0xfeff, 0xfffe, 0xbfef})
+	rapid.Check(t, func(t *rapid.T) {
+		// The padding moves the units across the end of the library's buffers.
+		padding := rapid.OneOf(rapid.Just(0), rapid.IntRange(2040, 2050), rapid.IntRange(4088, 4098)).Draw(t, "padding")
+		written := append(slices.Repeat([]uint16{' '}, padding), rapid.SliceOfN(units, 0, 6).Draw(t, "units")...)
+		want := string(utf16.Decode(written))
+		isValid := slices.Equal(written, utf16.Encode([]rune(want)))
+		content := []byte("\ufeff" + want)
+		if order := rapid.SampledFrom([]binary.AppendByteOrder{nil, binary.LittleEndian, binary.BigEndian}).Draw(t, "order"); order != nil {
+			content = order.AppendUint16(nil, 0xfeff)
+			for _, unit := range written {
+				content = order.AppendUint16(content, unit)
+			}
+		} else if !isValid {
+			content = slices.Insert(content, rapid.IntRange(len("\ufeff")+padding, len(content)).Draw(t, "fault"), 0xfc)
+		}
+		got, err := textfile.Decode(content)
+		if !isValid {
+			require.Error(t, err)
+			require.True(t, strings.HasPrefix(want, string(got)))
+			return
+		}
+		require.NoError(t, err)
+		require.Equal(t, want, string(got))
+	})
 }

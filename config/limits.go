@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"strconv"
 
+	"github.com/pelletier/go-toml/v2/unstable"
+
 	"github.com/oarlock/oarlock/internal/text/smallfile"
 	"github.com/oarlock/oarlock/internal/text/units"
 )
@@ -14,10 +16,11 @@ import (
 // These limits keep a file that was given by mistake from filling the memory or the terminal.
 const (
 	fileBytesMax = 1 << 20
-	// assignmentsMax limits the equals signs and brackets in a file, because the parser's time grows with the square
-	// of the number of keys.
-	assignmentsMax = 20_000
-	membersMax     = 1000
+	// keysMax limits the keys and tables in a file, because the parser's time grows with the square of their number.
+	keysMax = 20_000
+	// keyBytesMax limits a key with the names of its tables, which every key in them repeats.
+	keyBytesMax = 1 << 10
+	membersMax  = 1000
 	// problemsMax is how many problems an error lists, and problemBytesMax limits the length of each problem's text.
 	problemsMax     = 10
 	problemBytesMax = 600
@@ -32,20 +35,70 @@ func readFile(path string) ([]byte, error) {
 	return content, nil
 }
 
+const otherFileAdvice = "; give the cluster's configuration file, and check the order of the arguments"
+
 // refuseOtherFile returns an error if the content cannot be a configuration.
 func refuseOtherFile(content []byte) *Error {
-	const advice = "; give the cluster's configuration file, and check the order of the arguments"
 	switch {
 	case bytes.HasPrefix(content, []byte("oarbkup")):
-		return &Error{Text: "the file is a backup, not a configuration" + advice}
+		return &Error{Text: "the file is a backup, not a configuration" + otherFileAdvice}
 	case bytes.HasPrefix(content, []byte("-----BEGIN ")):
-		return &Error{Text: "the file is a certificate or a key, not a configuration" + advice}
+		return &Error{Text: "the file is a certificate or a key, not a configuration" + otherFileAdvice}
 	case len(content) > fileBytesMax:
-		return &Error{Text: "the file is larger than " + units.FormatSize(fileBytesMax) + ", the limit for a configuration" + advice}
-	case bytes.Count(content, []byte("="))+bytes.Count(content, []byte("[")) > assignmentsMax:
-		return &Error{Text: fmt.Sprintf("the file has more than %d keys and tables, the limit for a configuration%s", assignmentsMax, advice)}
+		return &Error{Text: "the file is larger than " + units.FormatSize(fileBytesMax) + ", the limit for a configuration" + otherFileAdvice}
 	}
 	return nil
+}
+
+// refuseCostlyKeys returns an error if the keys of a text would cost far more than its size. It leaves a syntax error to
+// the strict parser.
+func refuseCostlyKeys(text []byte) *Error {
+	tooMany := &Error{Text: fmt.Sprintf("the file has more than %d keys and tables, the limit for a configuration%s", keysMax, otherFileAdvice)}
+	if bytes.Count(text, []byte("="))+bytes.Count(text, []byte("[")) > keysMax { // Even the syntax tree recurses into these.
+		return tooMany
+	}
+	var parser unstable.Parser
+	var size keySizes
+	parser.Reset(text)
+	for tableBytes := 0; parser.NextExpression(); {
+		if expression := parser.Expression(); expression.Kind == unstable.KeyValue {
+			size.addValue(expression, tableBytes)
+		} else {
+			tableBytes = size.addKey(expression, 0)
+		}
+	}
+	switch {
+	case size.count > keysMax:
+		return tooMany
+	case size.bytesMax > keyBytesMax:
+		return &Error{Text: fmt.Sprintf("a key has more than %d bytes with the names of its tables, the limit for a configuration", keyBytesMax)}
+	}
+	return nil
+}
+
+// keySizes measures the keys of a file. Each part of a dotted key counts, because it makes a table.
+type keySizes struct{ count, bytesMax int }
+
+// addKey adds the key of a table or an assignment, and returns its whole length.
+func (s *keySizes) addKey(n *unstable.Node, outerBytes int) (length int) {
+	length = outerBytes
+	for part := n.Key(); part.Next(); {
+		s.count++
+		length += len(part.Node().Data) + len(".")
+	}
+	s.bytesMax = max(s.bytesMax, length-len("."))
+	return length
+}
+
+// addValue adds the keys in an assignment or a value.
+func (s *keySizes) addValue(n *unstable.Node, outerBytes int) {
+	if n.Kind == unstable.KeyValue {
+		s.addValue(n.Value(), s.addKey(n, outerBytes))
+		return
+	}
+	for child := n.Children(); child.Next(); {
+		s.addValue(child.Node(), outerBytes)
+	}
 }
 
 func tooManyMembers(path string, members int) error {

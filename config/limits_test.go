@@ -20,11 +20,15 @@ func TestOtherFilesAreRefusedWithoutBeingQuoted(t *testing.T) {
 		content string
 		size    int64
 	}{
-		"is a backup":               {"oarbkup\x01secret\xff", 1 << 34},
-		"is a certificate or a key": {"-----BEGIN PRIVATE KEY-----\nsecret\n", 0},
-		"is not text":               {"\x1f\x8b\x08\x00secret", 0},
-		"is larger than 1 MiB":      {"secret", 1 << 34},
-		"more than 20000 keys":      {"secret = " + strings.Repeat("[", 500_000), 0},
+		"is a backup":                {"oarbkup\x01secret\xff", 1 << 34},
+		"is a certificate or a key":  {"-----BEGIN PRIVATE KEY-----\nsecret\n", 0},
+		"is not text":                {"\x7fELF\x02\x00secret", 0},
+		"is not UTF-8":               {"\x1f\x8b\x08\x00secret", 0},
+		"20000 keys and tables":      {strings.Repeat("secret = [{a"+strings.Repeat(".a", 300)+" = 1}]\n", 100), 0},
+		"keys and tables, the limit": {"[secret" + strings.Repeat(".a", keysMax) + "]", 0},
+		"a key has more than 1024":   {"[" + strings.Repeat("secret", 100) + "]\n" + strings.Repeat("secret", 100) + " = 1", 0},
+		"is larger than 1 MiB":       {"secret", 1 << 34},
+		"more than 20000 keys":       {"secret = " + strings.Repeat("[", 500_000), 0},
 	} {
 		require.NoError(t, os.WriteFile(path, []byte(c.content), 0o600))
 		require.NoError(t, os.Truncate(path, max(c.size, int64(len(c.content)))))

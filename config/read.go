@@ -40,10 +40,7 @@ func (c *Config) read(content []byte) error { return c.readWith(content, c.setFr
 type keySetter func(key string, p keyValue) (wrong string)
 
 func (c *Config) readWith(content []byte, set keySetter) error {
-	mistake := refuseOtherFile(content)
-	if mistake == nil {
-		content, mistake = asUTF8(content)
-	}
+	content, mistake := decodeText(content)
 	if mistake != nil {
 		mistake.File = c.path
 		return mistake

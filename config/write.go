@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/oarlock/oarlock/internal/node"
+	"github.com/oarlock/oarlock/internal/text/textfile"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -137,7 +138,12 @@ func (c *Config) checkAppend(file io.Reader, addition string) error {
 	if err != nil {
 		return fmt.Errorf("config: %w", err)
 	}
-	if _, err := Parse(c.path, append(content, addition...)); err != nil {
+	if textfile.IsUTF16(content) {
+		err = errors.New("it is not in UTF-8")
+	} else {
+		_, err = Parse(c.path, append(content, addition...))
+	}
+	if err != nil {
 		return &Error{
 			File: c.path, Key: "member", Err: err,
 			Text: fmt.Sprintf("cannot append a [[member]] to the file, which was not changed: %v; add the member by hand:\n%s", err, addition),

@@ -53,7 +53,8 @@ func newImport(f *kvFlags) *cobra.Command {
 	c := &cobra.Command{
 		Use: "import FILE", Short: "Set keys from JSON Lines", Args: exactArgs("FILE"),
 		Long: "Imports keys from FILE, or from standard input if FILE is -. Other keys are not changed.\n\n" + linesHelp + "\n\n" +
-			"An object may also span several lines, and the objects may form a JSON list. The file is UTF-8 or UTF-16.\n\n" +
+			"An object may also span several lines, and the objects may form a JSON list. The file is UTF-8, or\n" +
+			"UTF-16 with a byte-order mark.\n\n" +
 			"The command first checks all lines. If a line is invalid, nothing is written. If a write fails, the\n" +
 			"error reports which lines were written. You can then import the same file again.\n\n" +
 			"The import is not atomic: readers see the keys appear in any order.",

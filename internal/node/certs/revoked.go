@@ -13,7 +13,6 @@ import (
 	"strings"
 	"sync"
 	"time"
-	"unicode/utf8"
 )
 
 const (
@@ -69,8 +68,8 @@ func (r *revocations) reloadLocked() error {
 	content, err := readFile(r.path)
 	if errors.Is(err, fs.ErrNotExist) {
 		err = nil
-	} else if err == nil && (!utf8.Valid(content) || bytes.IndexByte(content, 0) >= 0) {
-		err = fmt.Errorf("%s is not text in UTF-8", r.path)
+	} else if err == nil {
+		content, err = decodeRevoked(r.path, content)
 	}
 	if err != nil {
 		err = fmt.Errorf("cannot read the revoked names: %w; make the file readable, or remove it", err)

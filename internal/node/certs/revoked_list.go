@@ -1,12 +1,15 @@
 package certs
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"math/big"
 	"net"
 	"regexp"
 	"strings"
+
+	"github.com/oarlock/oarlock/internal/text/textfile"
 )
 
 const (
@@ -57,6 +60,20 @@ var (
 	// numberOrFile matches those usual names that are more likely a serial number or the name of a file.
 	numberOrFile = regexp.MustCompile(`^([0-9]+|0x[0-9a-f]+|[0-9a-f]{8,}|[0-9a-f]{2}(:[0-9a-f]{2})+|.*\.(crt|pem|key))$`)
 )
+
+// decodeRevoked returns the text of the file. A line that a shell has appended to UTF-16 is valid there, and would silently
+// revoke nothing. Each pair of its bytes becomes a character from U+0900 on, so those need UTF-8.
+func decodeRevoked(path string, content []byte) ([]byte, error) {
+	text, err := textfile.Decode(content)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	mayBeAppended := func(r rune) bool { return r >= '\t'<<8 && r != '\ufeff' }
+	if textfile.IsUTF16(content) && bytes.ContainsFunc(text, mayBeAppended) {
+		return nil, fmt.Errorf("%s: the file is in UTF-16, but a part may be in UTF-8; save all of it as UTF-8", path)
+	}
+	return text, nil
+}
 
 func parseRevoked(path, content string) revokedList {
 	l := revokedList{names: make(map[string]bool), serials: make(map[string]bool)}

@@ -178,7 +178,10 @@ func TestFaultyListOfRevokedNamesIsReportedAndLetsNobodyBackIn(t *testing.T) {
 		{"leaked\nURI:" + ServerURI(testCluster), "would shut out every server"},
 		{"leaked\nDNS:a, DNS:b", "one name or serial number on each line"},
 		{"leaked\n" + string(s.ca.CertPEM), "one name or serial number on each line"},
-		{"\xff\xfeo\x00", "is not text in UTF-8"},
+		{"\xff\xfe" + strings.Join(strings.Split("leaked\r\nserver", ""), "\x00") + "\x00", "this server uses it"},
+		{"\xff\xfeo\x00\n\x00other\n", "a part may be in UTF-8"},
+		{"m\xfcnchen", "is not UTF-8"},
+		{"o\x00", "UTF-16 without a byte-order mark"},
 	} {
 		s.write(path, []byte(c.content))
 		s.checkAfter(w, 0)

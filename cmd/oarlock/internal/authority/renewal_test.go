@@ -91,3 +91,12 @@ func TestEachReplacedSerialIsRecordedOrReported(t *testing.T) {
 	_, warnings = signServer(t, a, 1, Terms{}, "one")
 	require.Contains(t, warnings, "server-1.crt are lost")
 }
+
+func TestRevocationDoesNotGarbleAListInUTF16(t *testing.T) {
+	a, list := newAuthority(t), []byte("\xff\xfea\x00\n\x00")
+	require.NoError(t, os.WriteFile(a.Path(RevokedFile), list, 0o600))
+	require.ErrorContains(t, a.Revoke(Issued{File: "client-a.crt", Serials: []string{"serial=4F"}}), "save it as UTF-8")
+	after, err := os.ReadFile(a.Path(RevokedFile))
+	require.NoError(t, err)
+	require.Equal(t, list, after)
+}

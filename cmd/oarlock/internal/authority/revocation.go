@@ -11,6 +11,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/node/certs"
 	"github.com/oarlock/oarlock/internal/node/datadir"
+	"github.com/oarlock/oarlock/internal/text/textfile"
 )
 
 // RevokedFile is the name of the file of revocations.
@@ -69,6 +70,9 @@ func (a *Authority) Revoke(issued Issued) error {
 	content, err := os.ReadFile(a.Path(RevokedFile))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
+	}
+	if textfile.IsUTF16(content) {
+		return fmt.Errorf("cannot append to %s, because it is not in UTF-8; save it as UTF-8, and repeat the command", a.Path(RevokedFile))
 	}
 	old, added := "\n"+string(content), ""
 	if !strings.HasSuffix(old, "\n") {

@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"bytes"
 	"encoding/base64"
-	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -12,11 +11,10 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"unicode"
-	"unicode/utf16"
 	"unicode/utf8"
 
 	"github.com/oarlock/oarlock/internal/text/smallfile"
+	"github.com/oarlock/oarlock/internal/text/textfile"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
@@ -24,6 +22,7 @@ const (
 	// objectBytesMax is large enough for the longest key and value, even if every byte is escaped as \u0000.
 	objectBytesMax = 6*(kv.KeyBytesMax+kv.ValueBytesMax) + 1<<10
 	objectExample  = `{"key": "name", "value": "text"}`
+	backupStart    = "oarbkup"
 )
 
 // Line is one JSON line of an export. A key or value that is not valid UTF-8 is stored in the base64 field.
@@ -54,156 +53,125 @@ func NewLine(pair kv.Pair) (l Line) {
 // ReadPairs calls the callback for every key-value pair in an import file, with the line number at which the pair begins.
 // The file is a sequence of objects, which may span lines and may be enclosed in a list.
 func ReadPairs(file io.Reader, each func(line int, pair kv.Pair) error) error {
-	text, err := decodeText(bufio.NewReader(file))
-	if err != nil {
+	buffered := bufio.NewReader(file)
+	if start, err := buffered.Peek(len(backupStart)); err != nil && !errors.Is(err, io.EOF) {
 		return err
+	} else if string(start) == backupStart {
+		return errors.New("the file is a backup, not an export; use it with `oarlock rollback`, or start a new cluster from it")
 	}
-	s := &objectScanner{from: text, line: 1}
+	r := &objectReader{text: textfile.NewReader(buffered), line: 1}
+	r.decoder = json.NewDecoder(r)
 	for {
-		line, object, err := s.next()
 		var pair kv.Pair
-		if err == nil {
-			pair, err = parseObject(object)
-		}
+		err := r.enterObject()
 		if errors.Is(err, io.EOF) {
 			return nil
-		} else if err != nil {
-			return fmt.Errorf("line %d: %w", line, err)
 		}
-		if err := each(line, pair); err != nil {
+		if err == nil {
+			pair, err = r.readPair()
+		}
+		if err != nil {
+			return fmt.Errorf("line %d: %w", r.line, err)
+		}
+		if err := each(r.line, pair); err != nil {
 			return err
 		}
 	}
 }
 
-// decodeText recognizes the encoding of a file by its first bytes. PowerShell and Notepad can write UTF-16.
-func decodeText(file *bufio.Reader) (io.RuneReader, error) {
-	head, err := file.Peek(len("oarbkup"))
-	if err != nil && !errors.Is(err, io.EOF) {
-		return nil, err
-	}
-	switch start := string(head) + "\x01\x01\x01\x01"; {
-	case strings.HasPrefix(start, "oarbkup"):
-		return nil, errors.New("the file is a backup, not an export; use it with `oarlock rollback`, or start a new cluster from it")
-	case start[:4] == "\xff\xfe\x00\x00" || start[:4] == "\x00\x00\xfe\xff":
-		return nil, errors.New("the file is in UTF-32; save it as UTF-8")
-	case start[:2] == "\xff\xfe" || start[0] != 0 && start[1] == 0:
-		return utf16Reader{file, binary.LittleEndian}, nil
-	case start[:2] == "\xfe\xff" || start[0] == 0 && start[1] != 0:
-		return utf16Reader{file, binary.BigEndian}, nil
-	}
-	return file, nil
+// objectReader adds lines, a limit and advice to a json.Decoder.
+type objectReader struct {
+	decoder *json.Decoder
+	text    io.Reader
+
+	line     int          // that of the current object
+	offset   int64        // where in the text that object begins
+	pending  bytes.Buffer // what the decoder has got from that offset on
+	listLine int          // the line of a "[" that is not closed yet, or 0
 }
 
-// utf16Reader decodes UTF-16, and fails on invalid text. A decoder that substitutes U+FFFD would import a wrong value.
-type utf16Reader struct {
-	from  io.Reader
-	order binary.ByteOrder
+// Read implements io.Reader for the decoder. It fills p, because the decoder scans white space again after each read.
+func (r *objectReader) Read(p []byte) (n int, err error) {
+	if r.pending.Len() > objectBytesMax {
+		return 0, fmt.Errorf("the object is too large: a key may have %d bytes, and a value %d bytes", kv.KeyBytesMax, kv.ValueBytesMax)
+	}
+	for n < len(p) && err == nil {
+		var more int
+		more, err = r.text.Read(p[n:])
+		n += more
+	}
+	r.pending.Write(p[:n])
+	return n, err
 }
 
-// ReadRune implements io.RuneReader.
-func (u utf16Reader) ReadRune() (rune, int, error) {
-	var units [4]byte
-	_, err := io.ReadFull(u.from, units[:2])
-	r := rune(u.order.Uint16(units[:]))
-	if err == nil && utf16.IsSurrogate(r) {
-		if _, err = io.ReadFull(u.from, units[2:]); err == nil || errors.Is(err, io.EOF) {
-			if r = utf16.DecodeRune(r, rune(u.order.Uint16(units[2:]))); r == utf8.RuneError {
-				err = io.ErrUnexpectedEOF
-			}
-		}
-	}
-	if errors.Is(err, io.ErrUnexpectedEOF) {
-		err = errors.New("the file is in UTF-16, but has an incomplete character; save it again as UTF-8")
-	}
-	return r, 2, err
+// countLines moves r.line to the decoder's position.
+func (r *objectReader) countLines() {
+	passed := r.pending.Next(int(r.decoder.InputOffset() - r.offset))
+	r.offset += int64(len(passed))
+	r.line += bytes.Count(passed, []byte("\n")) + bytes.Count(passed, []byte("\r")) - bytes.Count(passed, []byte("\r\n"))
 }
 
-// objectScanner splits a text into JSON objects.
-type objectScanner struct {
-	from     io.RuneReader
-	line     int
-	previous rune
-	listLine int // the line of a "[" that is not closed yet, or 0
+// unread returns the text that the decoder has not accepted yet, from its first token on.
+func (r *objectReader) unread() []byte {
+	return bytes.TrimLeft(r.pending.Bytes()[r.decoder.InputOffset()-r.offset:], " \t\r\n")
 }
 
-func (s *objectScanner) read() (rune, error) {
-	r, size, err := s.from.ReadRune()
-	if r == '\r' || r == '\n' && s.previous != '\r' {
-		s.line++
-	}
-	s.previous = r
-	if err == nil && r == utf8.RuneError && size == 1 {
-		err = errors.New(`the text is not UTF-8; save the file as UTF-8, and use "key_base64" and "value_base64" for binary data`)
-	}
-	return r, err
-}
-
-// next returns the next object and its first line, or an error and its line. The error is io.EOF after the last object.
-func (s *objectScanner) next() (line int, object []byte, err error) {
+// enterObject reads up to the first brace of the next object. It returns io.EOF after the last one.
+func (r *objectReader) enterObject() error {
 	for {
-		r, err := s.read()
+		token, err := r.decoder.Token()
+		r.countLines()
+		_, isSyntax := errors.AsType[*json.SyntaxError](err)
 		switch {
-		case errors.Is(err, io.EOF) && s.listLine != 0:
-			return s.listLine, nil, errors.New("the list has no closing ]; check that the file is complete")
-		case err != nil:
-			return s.line, nil, err
-		case r == '{':
-			line = s.line
-			object, err = s.readObject()
-			return line, object, err
-		case r == '[' && s.listLine == 0:
-			s.listLine = s.line
-		case r == ']' && s.listLine != 0:
-			s.listLine = 0
-		case unicode.IsSpace(r), r == ',', r == '\ufeff', r == '\x1a': // The Windows copy command appends Ctrl-Z (\x1a) when it concatenates files.
+		case token == json.Delim('{'):
+			return nil
+		case token == json.Delim('[') && r.listLine == 0:
+			r.listLine = r.line
+		case token == json.Delim(']'):
+			r.listLine = 0
+		case errors.Is(err, io.EOF) && r.listLine != 0:
+			r.line = r.listLine
+			return errors.New("the list has no closing ]; check that the file is complete")
+		case isSyntax:
+			found, _ := utf8.DecodeRune(r.unread())
+			return misplaced(found)
+		case err == nil, errors.Is(err, io.ErrUnexpectedEOF), errors.As(err, new(*json.UnmarshalTypeError)):
+			return errors.New("found another value where an object should begin; write each key as " + objectExample)
 		default:
-			return s.line, nil, fmt.Errorf("found %q where an object should begin; write each key as %s", r, objectExample)
+			return err
 		}
 	}
 }
 
-// readObject reads to the end of an object whose first brace has been read.
-func (s *objectScanner) readObject() ([]byte, error) {
-	object := []byte{'{'}
-	for quoted, escaped := false, false; len(object) <= objectBytesMax; {
-		r, err := s.read()
-		switch {
-		case errors.Is(err, io.EOF):
-			return nil, errors.New("the object has no closing }; check that the file is complete")
-		case err != nil:
-			return nil, err
-		case quoted && (r == '\n' || r == '\r'):
-			return nil, errors.New(`a closing quotation mark is missing; write a line break inside a text as \n`)
-		case quoted && r < ' ':
-			return nil, fmt.Errorf(`a text contains the control character %q; write it as \u%04x`, r, r)
-		case escaped:
-			escaped = false
-		case quoted:
-			quoted, escaped = r != '"', r == '\\'
-		case r == '"':
-			quoted = true
-		case r == '}' && bytes.HasSuffix(bytes.TrimSpace(object), []byte(",")):
-			return nil, errors.New("remove the comma before the closing }")
-		case r == '}':
-			return append(object, '}'), nil
-		case (r == '{' || r == '[') && bytes.HasSuffix(bytes.TrimSpace(object), []byte(":")):
-			return nil, errors.New(`a field holds an object or a list, but keys and values are text; to store JSON, quote it: "{\"a\": 1}"`)
-		case r == '{':
-			return nil, errors.New("the object has no closing }")
-		case strings.ContainsRune("'“”„‘’", r):
-			return nil, fmt.Errorf(`found %c; put names and texts in plain double quotation marks (")`, r)
-		}
-		object = utf8.AppendRune(object, r)
+// misplaced returns the error for a character between objects.
+func misplaced(found rune) error {
+	switch found {
+	case ',', '{', ']':
+		return fmt.Errorf("found %q out of place; a comma belongs between the objects of a list in [ ], and nowhere else", found)
+	case '\ufeff', '\x1a': // The copy command of Windows appends Ctrl-Z.
+		return fmt.Errorf("found the invisible mark %U, which comes from joining files; remove it, or import each file by itself", found)
 	}
-	return nil, fmt.Errorf("the object is too large: a key may have %d bytes, and a value %d bytes", kv.KeyBytesMax, kv.ValueBytesMax)
+	return fmt.Errorf("found %q where an object should begin; write each key as %s", found, objectExample)
 }
 
-// parseObject returns the key and the value in an object.
-func parseObject(object []byte) (pair kv.Pair, err error) {
-	fields, err := parseFields(object)
-	if err != nil {
-		return pair, err
+// readPair reads the rest of an object. It takes each field by itself, because the decoder accepts a repeated one.
+func (r *objectReader) readPair() (pair kv.Pair, err error) {
+	fields := make(map[string]string) // those that are not null, by their names in lower case
+	for {
+		token, err := r.decoder.Token()
+		if token == json.Delim('}') {
+			break
+		}
+		var raw json.RawMessage
+		if err == nil {
+			err = r.decoder.Decode(&raw)
+		}
+		if err != nil {
+			return pair, r.explain(err)
+		}
+		if err := addField(fields, token.(string), raw); err != nil {
+			return pair, err
+		}
 	}
 	if pair.Key, err = takeField(fields, "key", kv.KeyBytesMax); err != nil {
 		return pair, err
@@ -212,28 +180,27 @@ func parseObject(object []byte) (pair kv.Pair, err error) {
 	return pair, err
 }
 
-// parseFields returns the fields that are not null, by their names in lower case.
-func parseFields(object []byte) (map[string]string, error) {
-	if err := json.Unmarshal(object, new(struct{})); err != nil {
-		if strings.Contains(err.Error(), "escape") {
-			return nil, errors.New(`a text has an invalid escape sequence; write a backslash as \\`)
-		}
-		return nil, fmt.Errorf("the object is not valid JSON (%w); write it as %s", err, objectExample)
+// explain adds the correction to an error of the decoder inside an object.
+func (r *objectReader) explain(err error) error {
+	found, _ := utf8.DecodeRune(r.unread())
+	_, isSyntax := errors.AsType[*json.SyntaxError](err)
+	switch text := err.Error(); {
+	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
+		return errors.New("the object has no closing }; check that the file is complete")
+	case !isSyntax:
+		return err
+	case strings.Contains(text, "escape"):
+		return errors.New(`a text has an invalid escape sequence; write a backslash as \\`)
+	case strings.Contains(text, "in string literal"):
+		return errors.New(`a closing quotation mark is missing, or a text has a control character; write a line break as \n, and a tab as \t`)
+	case strings.ContainsRune("'“”„‘’", found):
+		return fmt.Errorf(`found %c; put names and texts in plain double quotation marks (")`, found)
+	case found == '}' && strings.Contains(text, "beginning of object key"):
+		return errors.New("remove the comma before the closing }")
+	case found == '{' && strings.Contains(text, "after object key:value"):
+		return errors.New("the object has no closing }")
 	}
-	d := json.NewDecoder(bytes.NewReader(object))
-	fields := make(map[string]string)
-	_, err := d.Token()
-	for err == nil && d.More() {
-		var token json.Token
-		var raw json.RawMessage
-		if token, err = d.Token(); err == nil {
-			err = d.Decode(&raw)
-		}
-		if err == nil {
-			err = addField(fields, token.(string), raw)
-		}
-	}
-	return fields, err
+	return fmt.Errorf("the object is not valid JSON from %q on; write it as %s", found, objectExample)
 }
 
 func addField(fields map[string]string, written string, raw []byte) error {
@@ -246,8 +213,13 @@ func addField(fields map[string]string, written string, raw []byte) error {
 		return fmt.Errorf("%q appears twice; write one object for each key", name)
 	case string(raw) == "null":
 		return nil
+	case raw[0] == '{' || raw[0] == '[':
+		return errors.New(`a field holds an object or a list, but keys and values are text; to store JSON, quote it: "{\"a\": 1}"`)
 	case raw[0] != '"':
 		return fmt.Errorf("%q must be text: put it in quotation marks, as in %q", name, smallfile.Excerpt(string(raw)))
+	case !bytes.ContainsRune(raw, '\\'): // Without an escape, a second scan would only take time.
+		fields[name] = string(raw[1 : len(raw)-1])
+		return nil
 	}
 	var text string
 	if err := json.Unmarshal(raw, &text); err != nil {

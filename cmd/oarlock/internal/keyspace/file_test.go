@@ -28,7 +28,7 @@ func drawImport(t *rapid.T, list bool) (file string, want []string) {
 	content := rapid.OneOf(rapid.SliceOf(rapid.Byte()), rapid.Map(rapid.OneOf(
 		rapid.String(), rapid.StringOf(rapid.RuneFrom([]rune("{}[]:,\"\\ud8\n\r\ufeff\ufffd😀"))),
 	), func(s string) []byte { return []byte(s) }))
-	between := rapid.SampledFrom([]string{"\n", "\n\n", " \t\n", ",\n", "", "\n\ufeff"})
+	between := rapid.SampledFrom([]string{"\n", "\n\n", " \t\n", ""})
 	if list {
 		file, between = "[", rapid.SampledFrom([]string{",", ",\n"})
 	}
@@ -54,7 +54,7 @@ func drawImport(t *rapid.T, list bool) (file string, want []string) {
 func TestImportReadsAnExportHoweverItWasSaved(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		file, want := drawImport(t, rapid.Bool().Draw(t, "list"))
-		file = rapid.SampledFrom([]string{"", "\ufeff"}).Draw(t, "start") + file + rapid.SampledFrom([]string{"", "\n", "\n\x1a"}).Draw(t, "end")
+		file = "\ufeff" + file + rapid.SampledFrom([]string{"", "\n"}).Draw(t, "end")
 		file = strings.ReplaceAll(file, "\n", rapid.SampledFrom([]string{"\n", "\r\n", "\r"}).Draw(t, "line end"))
 		if order := rapid.SampledFrom([]binary.AppendByteOrder{nil, binary.LittleEndian, binary.BigEndian}).Draw(t, "UTF-16"); order != nil {
 			var encoded []byte
@@ -62,6 +62,8 @@ func TestImportReadsAnExportHoweverItWasSaved(t *testing.T) {
 				encoded = order.AppendUint16(encoded, unit)
 			}
 			file = string(encoded)
+		} else if rapid.Bool().Draw(t, "without a mark") {
+			file = strings.TrimPrefix(file, "\ufeff")
 		}
 		got, err := readImport(file)
 		require.NoError(t, err)
@@ -81,7 +83,11 @@ func TestImportErrorsNameTheLineAndTheCorrection(t *testing.T) {
 	for line, why := range map[string]string{
 		`{"key":"a","value":"b"} x`: `found 'x' where an object should begin`,
 		`key,value`:                 `write each key as {"key": "name", "value": "text"}`,
-		`["a","b"]`:                 `where an object should begin`,
+		`,`:                         `a comma belongs between the objects of a list`,
+		"\ufeff":                    `U+FEFF, which comes from joining files`,
+		`1e999`:                     `where an object should begin`,
+		`{"key":"` + strings.Repeat("a", 3*objectBytesMax): `the object is too large`,
+		`["a","b"]`: `where an object should begin`,
 		`{"key":"a","key_base64":"YQ==","value":"b"}`: `both "key" and "key_base64"`,
 		`{"key":"a","value":"b","ttl":5}`:             `unknown field "ttl"; the fields are`,
 		`{"key":"a","value":"b","key":"c"}`:           `"key" appears twice`,
@@ -108,6 +114,7 @@ func TestImportErrorsNameTheLineAndTheCorrection(t *testing.T) {
 		"oarbkup\x01":                 "is a backup",
 		"\xff\xfe\x00\x00":            "UTF-32",
 		"\xff\xfe{\x00\"\x00\x00\xd8": "incomplete character",
+		"{\x00}\x00":                  "UTF-16 without a byte-order mark",
 		"\xff\xfe\n":                  "incomplete character",
 	} {
 		_, err := readImport(file)
@@ -137,6 +144,25 @@ func FuzzImportAgreesWithJSONOrFailsInOneShortLine(f *testing.F) {
 			}
 			_, pair, _ := strings.Cut(got[0], " ")
 			require.Equal(t, fmt.Sprintf("%q %q", content(want.Key, want.KeyBase64), content(want.Value, want.ValueBase64)), pair)
+		}
+	})
+}
+
+// BenchmarkReadPairs compares the import's reader with a bare json.Decoder, on values of 1,000 bytes.
+func BenchmarkReadPairs(b *testing.B) {
+	file := strings.Repeat(`{"key":"name","value":"`+strings.Repeat("v", 1000)+"\"}\n", 1000)
+	b.Run("import", func(b *testing.B) {
+		b.SetBytes(int64(len(file)))
+		for b.Loop() {
+			require.NoError(b, ReadPairs(strings.NewReader(file), func(int, kv.Pair) error { return nil }))
+		}
+	})
+	b.Run("json", func(b *testing.B) {
+		b.SetBytes(int64(len(file)))
+		for b.Loop() {
+			for d := json.NewDecoder(strings.NewReader(file)); d.More(); {
+				require.NoError(b, d.Decode(new(Line)))
+			}
 		}
 	})
 }
