@@ -18,7 +18,7 @@ import (
 type Indexer struct {
 	place string // where the program declares it, for the status
 	// addEntries gets pointers to a row's key and to the row.
-	addEntries func(to *entryList, encodedKey []byte, key, row any)
+	addEntries func(to *entryList, storedKey []byte, key, row any)
 }
 
 // NewIndexer returns an error if a tree cannot sort the keys.
@@ -26,11 +26,11 @@ func NewIndexer[I, K comparable, V any](keysOf func(K, V) []I, place string) (*I
 	if _, err := describeTableKey(reflect.TypeFor[I](), "the index's key"); err != nil {
 		return nil, err
 	}
-	return &Indexer{place, func(to *entryList, encodedKey []byte, key, row any) {
+	return &Indexer{place, func(to *entryList, storedKey []byte, key, row any) {
 		keys := keysOf(*key.(*K), *row.(*V))
 		for i := range keys {
 			start := len(to.space)
-			to.space = append(rows.AppendIndexKey(to.space, reflect.ValueOf(&keys[i]).Elem()), encodedKey...)
+			to.space = append(rows.AppendIndexKey(to.space, reflect.ValueOf(&keys[i]).Elem()), storedKey...)
 			to.endEntry(start)
 		}
 	}}, nil
@@ -58,7 +58,9 @@ func indexersIn(empty reflect.Value) map[string][]*Indexer {
 type deriver struct {
 	table    *table
 	indexers []*Indexer
-	lists    []entryList // one for each indexer
+	lists    []entryList // one for each indexer, and then one for the tails of long keys
+
+	storedKey []byte // the current row's key, as appendStoredKey returns it
 
 	key, row reflect.Value // pointers to the arguments of the functions
 	// decodesForEach is true if a function could change the row for the next one, for example by sorting a slice. An index
@@ -68,13 +70,23 @@ type deriver struct {
 
 func (t *table) newDeriver(indexers []*Indexer) *deriver {
 	key, row := tableTypes(t.field.typ)
-	return &deriver{t, indexers, make([]entryList, len(indexers)), reflect.New(key), reflect.New(row), sharesMemory(row)}
+	return &deriver{
+		table: t, indexers: indexers, lists: make([]entryList, len(indexers)+1),
+		key: reflect.New(key), row: reflect.New(row), decodesForEach: sharesMemory(row),
+	}
 }
 
 // add adds the entries of an encoded row to the lists. The functions get that row as Get would return it.
 func (d *deriver) add(codec *rowCodec, key, data []byte) error {
 	if err := decodeKey(key, d.key.Elem()); err != nil {
 		return err
+	}
+	d.storedKey = appendStoredKey(d.storedKey[:0], key)
+	if _, hash := (indexEntry{stored: d.storedKey}).split(); hash != nil {
+		tails := d.tails()
+		start := len(tails.space)
+		tails.space = append(append(tails.space, hash...), tailOf(key)...)
+		tails.endEntry(start)
 	}
 	for i := range d.indexers {
 		if i == 0 || d.decodesForEach {
@@ -83,24 +95,38 @@ func (d *deriver) add(codec *rowCodec, key, data []byte) error {
 				return err
 			}
 		}
-		d.call(i, key)
+		d.call(i)
 	}
 	return nil
 }
 
+func (d *deriver) tails() *entryList { return &d.lists[len(d.indexers)] }
+
 // call runs the function of an index. If that panics, the row has no entries.
-func (d *deriver) call(i int, key []byte) {
+func (d *deriver) call(i int) {
 	defer func() {
 		if cause := recover(); cause != nil {
 			d.table.noteIndexFault(d.indexers[i], fmt.Sprintf("lacks a row, because its function has panicked: %.200v; correct the function", cause))
 		}
 	}()
-	d.indexers[i].addEntries(&d.lists[i], key, d.key.Interface(), d.row.Interface())
+	d.indexers[i].addEntries(&d.lists[i], d.storedKey, d.key.Interface(), d.row.Interface())
 }
 
 func (d *deriver) reset() {
 	for i := range d.lists {
 		d.lists[i].reset()
+	}
+}
+
+// keptEntryBytesMax is the size of the largest list that a deriver keeps for the next write.
+const keptEntryBytesMax = 1 << 20
+
+// release frees the lists that an unusually large row has grown.
+func (d *deriver) release() {
+	for i := range d.lists {
+		if d.lists[i].size() > keptEntryBytesMax {
+			d.lists[i] = entryList{}
+		}
 	}
 }
 
@@ -110,9 +136,19 @@ func (t *table) reindex(old, row []byte) {
 		return
 	}
 	before, after := t.derive(t.before, old), t.derive(t.after, row)
-	for i := range t.indexes {
+	for i := range t.indexers {
 		t.replaceEntries(i, &before[i], &after[i])
 	}
+	// A list of tails has only that of t.key, so its space is that entry.
+	switch oldTail, newTail := t.before.tails().space, t.after.tails().space; {
+	case len(oldTail) < len(newTail):
+		t.tails().Set(newTail, nil)
+	case len(oldTail) > len(newTail):
+		t.keepTail(oldTail)
+		t.tails().Delete(oldTail)
+	}
+	t.before.release()
+	t.after.release()
 }
 
 func (t *table) derive(d *deriver, row []byte) []entryList {
@@ -159,37 +195,48 @@ func (t *table) noteIndexFault(x *Indexer, fault string) {
 }
 
 // scanIndex returns the entries in a span of an index, in ascending order. It reads all rows, and needs no tree of the index.
-func (t *table) scanIndex(x *Indexer, span rows.Span) (entries [][]byte) {
+func (t *table) scanIndex(x *Indexer, span rows.Span) (entries []indexEntry) {
 	d := t.newDeriver([]*Indexer{x})
 	for key, row := range t.tree.Range(rows.Span{}) {
 		entries = d.appendEntries(entries, key, row, span)
 	}
-	slices.SortFunc(entries, bytes.Compare)
-	return slices.CompactFunc(entries, bytes.Equal)
+	slices.SortFunc(entries, indexEntry.compare)
+	return slices.CompactFunc(entries, indexEntry.equal)
 }
 
-// appendEntries appends copies of the entries that a row has in a span of the deriver's only index.
-func (d *deriver) appendEntries(entries [][]byte, key, row []byte, span rows.Span) [][]byte {
+// appendEntries appends copies of the entries that a row has in a span of the deriver's only index. They share one tail.
+func (d *deriver) appendEntries(entries []indexEntry, key, row []byte, span rows.Span) []indexEntry {
 	d.reset()
 	d.table.mustRead(d.add(d.table.codec, key, row))
+	tail := bytes.Clone(tailOf(key))
 	for entry := range d.lists[0].all {
 		if bytes.Compare(entry, span.From) >= 0 && isBefore(entry, span.To) {
-			entries = append(entries, bytes.Clone(entry))
+			entries = append(entries, indexEntry{bytes.Clone(entry), tail})
 		}
 	}
 	return entries
 }
 
+// equalsScan reports whether the tree of index i has exactly the entries of the rows. It compares the stored forms, because
+// an entry that an impure function has left behind has no tail.
+func (t *table) equalsScan(i int) bool {
+	unseen := t.scanIndex(t.indexers[i], rows.Span{})
+	slices.SortFunc(unseen, func(a, b indexEntry) int { return bytes.Compare(a.stored, b.stored) })
+	for stored := range t.indexes[i].Range(rows.Span{}) {
+		if len(unseen) == 0 || !bytes.Equal(unseen[0].stored, stored) {
+			return false
+		}
+		unseen = unseen[1:]
+	}
+	return len(unseen) == 0
+}
+
 // CheckIndexes derives all indexes again. It returns an error if one differs, or if a function has ever misbehaved.
 func (s *State) CheckIndexes() error {
 	for _, t := range s.tables.tables {
-		for i, index := range t.indexes {
-			var stored [][]byte
-			for entry := range index.Range(rows.Span{}) {
-				stored = append(stored, bytes.Clone(entry))
-			}
-			if !slices.EqualFunc(stored, t.scanIndex(t.indexers[i], rows.Span{}), bytes.Equal) {
-				t.noteIndexFault(t.indexers[i], impureFault)
+		for i, x := range t.indexers {
+			if t.indexes != nil && !t.equalsScan(i) {
+				t.noteIndexFault(x, impureFault)
 			}
 		}
 		if t.indexFault != "" {

@@ -24,9 +24,12 @@ func (s *tableSet) interruption() error {
 	return context.Cause(s.interrupt)
 }
 
-// newIndexes returns an empty tree for each index.
+// newIndexes returns an empty tree for each index, and one for the tails of long keys.
 func (t *table) newIndexes() (indexes []rows.Tree) {
-	for range t.indexers {
+	if len(t.indexers) == 0 {
+		return nil
+	}
+	for range len(t.indexers) + 1 {
 		indexes = append(indexes, t.set.store.NewTree())
 	}
 	return indexes

@@ -2,7 +2,6 @@ package typed
 
 import (
 	"bytes"
-	"iter"
 	"reflect"
 	"slices"
 
@@ -24,7 +23,7 @@ type indexLoop struct {
 	// hasTurn says whether the loop has yielded an entry, or will come to it. Any other entry has a turn if its row had it at
 	// the start.
 	hasTurn   map[string]bool
-	postponed [][]byte // the entries ahead to which rows have moved, in the loop's order
+	postponed []indexEntry // the entries ahead to which rows have moved, in the loop's order
 }
 
 // recordRow must precede each change of the row under key. old is nil if there is none.
@@ -38,26 +37,28 @@ func (l *indexLoop) recordRow(key, old []byte) {
 }
 
 // run passes the current form of the entries that the index had at the start to yield.
-func (l *indexLoop) run(atStart iter.Seq2[[]byte, []byte], yield func(entry []byte) bool) {
+func (l *indexLoop) run(yield func(indexEntry) bool) {
 	t := l.table
 	t.indexLoops = append(t.indexLoops, l)
 	defer func() {
 		t.indexLoops = slices.DeleteFunc(t.indexLoops, func(other *indexLoop) bool { return other == l })
 	}()
-	for entry := range atStart {
+	continues := true
+	t.eachEntry(l.indexer, l.span, func(entry indexEntry) bool {
 		if len(l.postponed) > 0 {
-			entry = bytes.Clone(entry) // The body may call the tree before this entry has its turn.
+			entry.stored = bytes.Clone(entry.stored) // The body may call the tree before this entry has its turn.
 		}
-		if !l.visitPostponed(entry, yield) || !l.visit(entry, yield) {
-			return
-		}
+		continues = l.visitPostponed(entry, yield) && l.visit(entry, yield)
+		return continues
+	})
+	if continues {
+		l.visitPostponed(indexEntry{}, yield)
 	}
-	l.visitPostponed(nil, yield)
 }
 
-// visitPostponed visits the postponed entries before end, or all if end is nil. It reports whether the loop continues.
-func (l *indexLoop) visitPostponed(end []byte, yield func([]byte) bool) bool {
-	for len(l.postponed) > 0 && (end == nil || l.compare(l.postponed[0], end) < 0) {
+// visitPostponed visits the postponed entries before end, or all if end is zero. It reports whether the loop continues.
+func (l *indexLoop) visitPostponed(end indexEntry, yield func(indexEntry) bool) bool {
+	for len(l.postponed) > 0 && (end.stored == nil || l.compare(l.postponed[0], end) < 0) {
 		entry := l.postponed[0]
 		l.postponed = l.postponed[1:]
 		if !l.visit(entry, yield) {
@@ -68,7 +69,7 @@ func (l *indexLoop) visitPostponed(end []byte, yield func([]byte) bool) bool {
 }
 
 // visit gives an entry its turn, and reports whether the loop continues.
-func (l *indexLoop) visit(entry []byte, yield func([]byte) bool) bool {
+func (l *indexLoop) visit(entry indexEntry, yield func(indexEntry) bool) bool {
 	if l.isCleared {
 		return false
 	}
@@ -76,7 +77,7 @@ func (l *indexLoop) visit(entry []byte, yield func([]byte) bool) bool {
 		return yield(entry)
 	}
 	switch current := l.successor(entry); {
-	case current == nil:
+	case current.stored == nil:
 	case l.compare(current, entry) <= 0:
 		return yield(current)
 	default:
@@ -86,10 +87,10 @@ func (l *indexLoop) visit(entry []byte, yield func([]byte) bool) bool {
 	return true
 }
 
-// successor returns entry if its row still has it. Otherwise the turn passes to the row's first entry without one, or to nil.
-func (l *indexLoop) successor(entry []byte) []byte {
+// successor returns entry if its row still has it. Otherwise the turn passes to the row's first entry without one, or to zero.
+func (l *indexLoop) successor(entry indexEntry) indexEntry {
 	t := l.table
-	t.mustRead(decodeKey(entry, l.pair))
+	t.mustRead(entry.decode(l.pair))
 	t.key = rows.AppendKey(t.key[:0], l.pair.Field(1))
 	old, isChanged := l.oldRows[string(t.key)]
 	if !isChanged {
@@ -102,23 +103,23 @@ func (l *indexLoop) successor(entry []byte) []byte {
 	if l.hasTurn == nil {
 		l.hasTurn = map[string]bool{}
 	}
-	l.hasTurn[string(entry)] = false
+	l.hasTurn[string(entry.stored)] = false
 	original := l.entriesOf(t.key, old)
 	for _, candidate := range current {
-		hasTurn, isKnown := l.hasTurn[string(candidate)]
+		hasTurn, isKnown := l.hasTurn[string(candidate.stored)]
 		if !isKnown {
 			hasTurn = l.contains(original, candidate)
 		}
 		if !hasTurn {
-			l.hasTurn[string(candidate)] = true
+			l.hasTurn[string(candidate.stored)] = true
 			return candidate
 		}
 	}
-	return nil
+	return indexEntry{}
 }
 
 // entriesOf returns the entries that a row has in the span, in the loop's order. row may be nil.
-func (l *indexLoop) entriesOf(key, row []byte) [][]byte {
+func (l *indexLoop) entriesOf(key, row []byte) []indexEntry {
 	if row == nil {
 		return nil
 	}
@@ -130,15 +131,15 @@ func (l *indexLoop) entriesOf(key, row []byte) [][]byte {
 	return entries
 }
 
-func (l *indexLoop) contains(sorted [][]byte, entry []byte) bool {
+func (l *indexLoop) contains(sorted []indexEntry, entry indexEntry) bool {
 	_, found := slices.BinarySearchFunc(sorted, entry, l.compare)
 	return found
 }
 
 // compare compares entries in the loop's order.
-func (l *indexLoop) compare(a, b []byte) int {
+func (l *indexLoop) compare(a, b indexEntry) int {
 	if l.span.Backward {
-		return bytes.Compare(b, a)
+		return b.compare(a)
 	}
-	return bytes.Compare(a, b)
+	return a.compare(b)
 }

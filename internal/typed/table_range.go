@@ -166,41 +166,28 @@ func yieldEntries[I comparable, K any](t *table, x *Indexer, span rows.Span, yie
 		InIndex I
 		InTable K
 	}
-	entries := t.entriesOf(x, span)
+	into := reflect.ValueOf(&pair).Elem()
+	visit := func(entry indexEntry) bool {
+		t.mustRead(entry.decode(into))
+		return runBody(t.set, yield, pair.InIndex, pair.InTable)
+	}
 	if !t.set.writable || t.set.loopsYieldOldRows() {
-		for entry := range entries {
-			t.mustRead(decodeKey(entry, reflect.ValueOf(&pair).Elem()))
-			if !runBody(t.set, yield, pair.InIndex, pair.InTable) {
-				return
-			}
-		}
+		t.eachEntry(x, span, visit)
 		return
 	}
-	loop := indexLoop{table: t, indexer: x, span: span, pair: reflect.ValueOf(&pair).Elem()}
-	loop.run(entries, func(entry []byte) bool {
-		t.mustRead(decodeKey(entry, loop.pair))
-		return runBody(t.set, yield, pair.InIndex, pair.InTable)
-	})
+	loop := indexLoop{table: t, indexer: x, span: span, pair: into}
+	loop.run(visit)
 }
 
-// entriesOf yields a span of an index, as its tree would. Without a tree it scans the rows: a refusal would fail a command
+// eachEntry yields a span of an index, as it is now. Without a tree it scans the rows: a refusal would fail a command
 // on some servers only, and a tree that one loop builds would slow all later writes unasked.
-func (t *table) entriesOf(x *Indexer, span rows.Span) iter.Seq2[[]byte, []byte] {
+func (t *table) eachEntry(x *Indexer, span rows.Span, yield func(indexEntry) bool) {
 	if i := slices.Index(t.indexers, x); i >= 0 {
-		return t.indexes[i].Range(span)
+		t.eachStored(t.indexes[i], span, yield)
+		return
 	}
 	if t.undeclaredIndex == "" {
 		t.undeclaredIndex = t.describeIndex(x) + " is slow, because each use reads all rows; pass it to oarlock.Indexed in the model's empty state"
 	}
-	entries := t.scanIndex(x, span)
-	if span.Backward {
-		slices.Reverse(entries)
-	}
-	return func(yield func(entry, _ []byte) bool) {
-		for _, entry := range entries {
-			if !yield(entry, nil) {
-				return
-			}
-		}
-	}
+	yieldSorted(t.scanIndex(x, span), span, yield)
 }
