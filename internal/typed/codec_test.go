@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"maps"
+	"math/big"
 	"math/rand/v2"
 	"reflect"
 	"slices"
@@ -157,13 +158,16 @@ func TestAdmissionLimitsTheMemoryOfACommand(t *testing.T) {
 	for _, c := range []struct {
 		into    any
 		command string
+		bytes   int64
 	}{
-		{new([]int64), "\x93\x01\x02\x03"},
-		{new(map[int32]int32), "\x83\x01\x01\x02\x02\x03\x03"},
-		{new([3]*int64), "\x93\x01\x02\x03"},
+		{new([]int64), "\x93\x01\x02\x03", 24},
+		{new(map[int32]int32), "\x83\x01\x01\x02\x02\x03\x03", 48 + 8*8},
+		{new([2]map[int32]int32), "\x92\x80\xc0", 48},
+		{new([2]big.Rat), "\x92\xa41e10\xa51e-20", 30},
+		{new([3]*int64), "\x93\x01\x02\x03", 24},
 	} {
 		v := reflect.ValueOf(c.into).Elem()
-		for budget, want := range map[int64]error{24: errTooLarge, 25: nil} {
+		for budget, want := range map[int64]error{c.bytes: errTooLarge, c.bytes + 1: nil} {
 			v.SetZero()
 			d := decoder{reader: reader{data: []byte(c.command)}, depthMax: commandDepthMax, budget: budget}
 			require.Equal(t, want, d.decode(new(Codec).newTree(commandRoot, v.Type(), reflect.Value{}, false).root, v), "%s", v.Type())

@@ -3,6 +3,7 @@ package typed
 import (
 	"math/big"
 	"reflect"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -56,5 +57,33 @@ func TestOnlyNewCallsHaveALimitForExponents(t *testing.T) {
 			}
 			require.NoError(t, s.DecodeCommand(Unnamed, command, reflect.New(argument).Interface()), "%s in %s", text, argument)
 		}
+	}
+}
+
+func TestOnlyNewCallsHaveALimitForDigits(t *testing.T) {
+	longest := strings.Repeat("7", digitsMax)
+	for _, element := range []any{&big.Int{}, &big.Rat{}, price{}, serial{}} {
+		argument := reflect.SliceOf(reflect.TypeOf(element))
+		c, err := NewCodec(reflect.ValueOf(map[int]int{}), argument, stringType)
+		require.NoError(t, err)
+		query, err := c.AddQuery("q", argument, stringType)
+		require.NoError(t, err)
+		s, err := c.NewState()
+		require.NoError(t, err)
+		for text, isTooLong := range map[string]bool{longest: false, longest + "7": true, "-" + longest + " euros": true} {
+			command, err := msgpack.Marshal([]string{text})
+			require.NoError(t, err)
+			asked := c.DecodeQuery(query, append([]byte("\xc1\xa1q"), command...), reflect.New(argument).Interface())
+			for _, err := range []error{s.admit(Unnamed, command), asked} {
+				if isTooLong && argument != reflect.TypeFor[[]serial]() {
+					require.ErrorIs(t, err, errDigits, "%s", argument)
+				} else {
+					require.NoError(t, err, "%s", argument)
+				}
+			}
+		}
+		logged, err := msgpack.Marshal([]string{longest + "7"})
+		require.NoError(t, err)
+		require.NoError(t, s.DecodeCommand(Unnamed, logged, reflect.New(argument).Interface()), "%s", argument)
 	}
 }
