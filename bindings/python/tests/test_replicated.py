@@ -151,6 +151,16 @@ def test_an_exception_with_a_lone_surrogate_becomes_a_result():
     assert apply_call(replica, replica.model.methods["parse"].encode_call(('"\\ud800"',), {})) == ["ValueError: ?", None]
 
 
+def test_an_argument_that_is_too_deep_for_the_stack_names_itself_and_the_limit():
+    lists, dicts, circle = None, None, []
+    for _ in range(3000):
+        lists, dicts = [lists], {"inner": dicts}
+    circle += [circle, circle]
+    for value in (lists, dicts, circle):
+        with pytest.raises(TypeError, match=r"put\(value\) contains itself, or has more than 100 levels of nesting"):
+            oarlock.Replica(Notes).model.methods["put"].encode_call((value,), {})
+
+
 def test_the_deepest_value_that_can_be_sent_fits_into_a_snapshot():
     replica, value, deepest = oarlock.Replica(Notes), None, None
     apply_call(replica, _msgpack.pack({"Method": "", "Args": {"Versions": replica.model.newest}}))

@@ -18,6 +18,7 @@ from types import FunctionType
 from typing import Any, Optional
 
 from .._errors import TooLarge
+from .._msgpack import DEPTH_MAX
 from .._values._attrs import caches_of
 from .._values._codecs import new_container, progress
 from .._values._objects import RESOURCES, attributes_of, settings_of, slots_of
@@ -72,6 +73,9 @@ def checking_calls(encode: _Encode, fields: Mapping[str, Field], is_command: boo
         try:
             progress.check_size = lambda: _require_sendable(items(arguments, named))
             return checking(arguments, named)
+        except RecursionError:
+            _require_shallow(items(arguments, named))
+            raise
         finally:
             progress.check_size = None
 
@@ -321,6 +325,17 @@ def _outline(value: Any) -> Any:
     """Returns equal values for two lambdas with the same text."""
     code = getattr(value, "__code__", value)
     return (code.co_code, code.co_names, list(map(_outline, code.co_consts))) if hasattr(code, "co_code") else value
+
+
+def _require_shallow(items: list[_Item]) -> None:
+    """Refuses an argument that is nested too deeply. It needs no stack, so it tells that from a caller whose own stack is full."""
+    for declared, argument, _ in items:
+        level = [(declared, argument)]
+        for _ in range(DEPTH_MAX + 1):
+            inside = {(inner, id(item)): (inner, item) for t, value in level for inner, item, _ in _inside(_type_of(t, value), value)}
+            level = list(inside.values())
+        if level:
+            raise TypeError(f"{declared.where} contains itself, or has more than {DEPTH_MAX} levels of nesting: refer to its parts by key") from None
 
 
 def _require_sendable(items: list[_Item]) -> None:
