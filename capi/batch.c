@@ -12,12 +12,15 @@ static void discard_calls(struct oar_call_object *list, bool registered) {
 }
 
 /* Creates a list of all the calls, in order. On failure, it creates none. */
-static oar_status new_calls(const void *bodies, const size_t *lengths, size_t count, oar_queue *queue, uint64_t tag,
-                       struct oar_call_object **calls) {
+static oar_status new_calls(const struct oar_client_object *c, const struct oar_request *request, const void *bodies,
+                            const size_t *lengths, size_t count, oar_queue *queue, uint64_t tag, struct oar_call_object **calls) {
+    struct oar_request one = *request;
     struct oar_call_object **end = calls;
     const unsigned char *at = bodies;
     for (size_t i = 0; i < count; i++) {
-        struct oar_call_object *call = oar_call_new(OAR_QUEUED, at, lengths[i]);
+        one.body = at;
+        one.body_len = lengths[i];
+        struct oar_call_object *call = oar_request_new_call(c, OAR_CLIENT, &one, OAR_QUEUED);
         oar_status status = call == NULL ? oar_current_thread()->detail.status : oar_queue_add_pending(queue, call);
         if (status != OAR_OK) {
             discard_calls(*calls, true);
@@ -50,10 +53,8 @@ static void submit_calls(struct oar_client_object *c, const struct oar_request *
     if (defer) oar_inbox_defer(&c->inbox);
     while (calls != NULL) {
         struct oar_call_object *call = calls;
-        struct oar_request one = *request;
         calls = call->next;
-        one.body_len = call->body_len;
-        oar_status status = oar_request_submit(c, OAR_CLIENT, &one, call, false);
+        oar_status status = oar_request_submit(c, OAR_CLIENT, request, call, false);
         if (status != OAR_OK) fail_with_last_error(call, status);
         oar_call_unref(call);
     }
@@ -66,7 +67,7 @@ static oar_status submit_batch(const oar_client *client, const struct oar_reques
     struct oar_client_object *c = oar_handle_enter(client, OAR_CLIENT);
     if (c == NULL) return OAR_ERR_HANDLE;
     struct oar_call_object *calls = NULL;
-    oar_status status = new_calls(bodies, lengths, count, queue, tag, &calls);
+    oar_status status = new_calls(c, request, bodies, lengths, count, queue, tag, &calls);
     if (status == OAR_OK) submit_calls(c, request, calls);
     oar_handle_leave(client);
     return status;

@@ -207,6 +207,9 @@ func (b *clientBinding) submitCall(k *clientCall) {
 
 // submitRequest converts a request and submits it to the client.
 func (b *clientBinding) submitRequest(r *C.struct_oar_request, k *clientCall) (client.Handle, error) {
+	if err := refuseOversized(k.call); err != nil {
+		return client.Handle{}, err
+	}
 	body, err := clientRequestBody(r, unsafe.Slice((*byte)(r.body), int(r.body_len)))
 	switch {
 	case err != nil:

@@ -100,6 +100,7 @@ oar_status oar_request_submit(void *object, enum oar_type type, const struct oar
                               struct oar_call_object *call, bool waits) {
     call->request = *request;
     call->request.body = call->body;
+    call->request.body_len = call->body_len;
     call->changes_state = changes_state(request->op);
     call->owner_type = type;
     call->owner = type == OAR_CLIENT ? ((struct oar_client_object *)object)->go : ((struct oar_server_object *)object)->go;
@@ -125,9 +126,33 @@ static void discard_call(struct oar_call_object *call) {
     oar_call_unref(call);
 }
 
+/* Up to this size, copying a body costs less than asking Go for the limit. */
+enum { UNCHECKED_BYTES_MAX = 1 << 20 };
+
+/* Returns the limit for a command or query, or 0 if it is not known. */
+static size_t command_bytes_max(const void *object, enum oar_type type) {
+    if (type == OAR_CLIENT) return OAR_GO(oargo_client_command_bytes_max(((const struct oar_client_object *)object)->go));
+    return OAR_GO(oargo_server_command_bytes_max(((const struct oar_server_object *)object)->go));
+}
+
+struct oar_call_object *oar_request_new_call(const void *object, enum oar_type type, const struct oar_request *request,
+                                             enum oar_call_mode mode) {
+    const bool has_limit = request->op == OAR_OP_PROPOSE || request->op == OAR_OP_QUERY;
+    const bool is_large = request->body != NULL && request->body_len > UNCHECKED_BYTES_MAX;
+    const size_t limit = has_limit && is_large ? command_bytes_max(object, type) : 0;
+    if (limit == 0 || request->body_len <= limit) return oar_call_new(mode, request->body, request->body_len);
+    struct oar_call_object *call = oar_call_new(mode, NULL, 0);
+    if (call != NULL) {
+        call->oversized_len = request->body_len;
+        call->exceeded_limit = limit;
+    }
+    return call;
+}
+
 /* Creates a call for a request. On failure, returns NULL and sets *status. */
-static struct oar_call_object *new_call(const struct oar_request *request, enum oar_call_mode mode, oar_status *status) {
-    struct oar_call_object *call = oar_call_new(mode, request->body, request->body_len);
+static struct oar_call_object *new_call(const void *object, enum oar_type type, const struct oar_request *request,
+                                        enum oar_call_mode mode, oar_status *status) {
+    struct oar_call_object *call = oar_request_new_call(object, type, request, mode);
     *status = call == NULL ? oar_current_thread()->detail.status : OAR_OK;
     return call;
 }
@@ -153,7 +178,7 @@ oar_status oar_request_wait_indexed(const void *handle, enum oar_type type, cons
         oar_handle_leave(handle);
         return oar_failed_because(OAR_ERR_NOT_SENT, OAR_ERR_TIMEOUT, "a timeout of 0 leaves no time to send anything");
     }
-    struct oar_call_object *call = new_call(&waited, OAR_WAITED, &status);
+    struct oar_call_object *call = new_call(object, type, &waited, OAR_WAITED, &status);
     if (call != NULL && (status = oar_request_submit(object, type, &waited, call, true)) != OAR_OK) {
         discard_call(call);
     } else if (call != NULL) {
@@ -169,7 +194,7 @@ oar_status oar_request_async(const void *handle, enum oar_type type, const struc
     void *object = oar_handle_enter(handle, type);
     if (object == NULL) return OAR_ERR_HANDLE;
     oar_status status;
-    struct oar_call_object *call = new_call(request, OAR_CALLED_BACK, &status);
+    struct oar_call_object *call = new_call(object, type, request, OAR_CALLED_BACK, &status);
     if (call != NULL) {
         call->callback = callback;
         call->user_data = user_data;
@@ -186,7 +211,7 @@ oar_status oar_request_queued(const void *handle, enum oar_type type, const stru
     void *object = oar_handle_enter(handle, type);
     if (object == NULL) return OAR_ERR_HANDLE;
     oar_status status;
-    struct oar_call_object *call = new_call(request, OAR_QUEUED, &status);
+    struct oar_call_object *call = new_call(object, type, request, OAR_QUEUED, &status);
     if (call != NULL) {
         call->tag = tag;
         if ((status = oar_queue_add_pending(queue, call)) == OAR_OK && (status = oar_request_submit(object, type, request, call, false)) != OAR_OK)
@@ -205,7 +230,7 @@ oar_status oar_request_start(const void *handle, enum oar_type type, const struc
     void *object = oar_handle_enter(handle, type);
     if (object == NULL) return OAR_ERR_HANDLE;
     oar_status status;
-    struct oar_call_object *call = new_call(request, OAR_WAITED, &status);
+    struct oar_call_object *call = new_call(object, type, request, OAR_WAITED, &status);
     if (call != NULL) {
         void *h = oar_handle_new(OAR_CALL, call);
         status = h == NULL ? OAR_ERR_NO_MEMORY : oar_request_submit(object, type, request, call, false);

@@ -16,6 +16,23 @@ type adminCluster struct{ *Client }
 
 func (c adminCluster) Servers() remote.Group { return c.servers() }
 
+func (c adminCluster) CommandBytesMax() (limit int) {
+	d := c.driver()
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	own := c.core
+	if c.shared != nil {
+		own = c.shared.core
+	}
+	if own == nil || d.closed {
+		return 0
+	}
+	for _, l := range own.links {
+		limit = max(limit, l.commandBytesMax)
+	}
+	return limit
+}
+
 func (c adminCluster) Addresses() ([]string, map[raft.ServerID]string, error) {
 	known, err := c.knownAddresses()
 	if err != nil {

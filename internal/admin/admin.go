@@ -23,6 +23,9 @@ type Cluster interface {
 	Calls
 	// ChosenGroup returns the group that the user has limited the client to, or 0.
 	ChosenGroup() raft.GroupID
+	// CommandBytesMax returns the highest limit for a command or query among the connected servers, or 0 if there is none.
+	// It forgets a server that has disconnected, because that may return with a higher limit.
+	CommandBytesMax() int
 	// Servers returns a remote.Group, for contacting the group's servers individually.
 	Servers() remote.Group
 	// Addresses returns all addresses that the client knows, and those that the user has configured for server ids. It
