@@ -174,6 +174,9 @@ func (r *replica) Status() GroupStatus {
 	// A restore's job can find a state on disk that is ahead of the saved commit index. That counts once the job has finished.
 	st.Applied = min(st.Applied, max(st.Commit, r.applied))
 	st.Timers = r.applier.HasTimers()
+	if st.Timers && st.Role == raft.RoleLeader {
+		st.TimersNow = max(st.ClusterTime, 1)
+	}
 	if r.stopErr != nil { // Report a stopped replica as a follower. Its Node would keep its last role forever.
 		st.Role, st.Leader, st.Progress, st.Votes = raft.RoleFollower, 0, nil, nil
 		st.Lease, st.LeaseEnd, st.Transferring, st.Successor, st.ReadOnly = false, 0, false, 0, false

@@ -146,7 +146,11 @@ func describeArchive(ctx context.Context, location string, f backupFlags) error 
 		err = checkForShards(ctx, store, at)
 	}
 	loadAt := func(at time.Time) ([]backup.ShardSet, error) { return readArchivedSets(ctx, store, at) }
-	return errors.Join(f.showArchive(info, loadSets, loadAt, f.check && err == nil), err)
+	err = errors.Join(f.showArchive(info, loadSets, loadAt, f.check && err == nil), err)
+	if err == nil && f.check && info.Warning != "" && !f.partial {
+		return withCode(exitNoResult, errors.New("the archive is intact, but may be incomplete; to accept that, pass --partial"))
+	}
+	return err
 }
 
 // checkForShards warns if a state of an archive with one group lacks its cluster's shards. It reads the whole state,

@@ -215,7 +215,7 @@ func TestCommandsTakeAShardByNameAndDryRunsChangeNothing(t *testing.T) {
 
 	require.Empty(t, run("kv --shards users export").stderr)
 	run("kv --shards users put k after --ttl 1d").succeeds(t)
-	require.Contains(t, run("kv --shards users export").stderr, "drops lifetimes")
+	require.Contains(t, run("kv --shards users export").succeeds(t), `"ttl":"`)
 	cluster := strings.Fields(run("backup --info", file).succeeds(t))[1]
 	run("rollback --json", file, shard).fails(t, exitUsage, "--confirm")
 	require.Equal(t, true, decoded[object](t, run("rollback --json --dry-run", file, shard))["dry_run"])

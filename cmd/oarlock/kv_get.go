@@ -87,7 +87,7 @@ func (g *getFlags) printValue(ctx context.Context, c *client.Client, key string,
 	case !found:
 		return errNoKey(key)
 	case g.json:
-		return printJSON(watchLine{keyspace.NewLine(kv.Pair{Key: []byte(key), Value: value}), true, uint64(c.Seen())})
+		return printJSON(watchLine{keyspace.NewLine(keyspace.Pair{Pair: kv.Pair{Key: []byte(key), Value: value}}), true, uint64(c.Seen())})
 	}
 	if _, err = fmt.Fprintf(dataOut, "%s\n", value); err == nil && g.showIndex {
 		_, err = fmt.Fprintf(dataOut, "%d\n", c.Seen())

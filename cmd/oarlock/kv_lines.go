@@ -13,18 +13,18 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/keyspace"
-	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
 const linesHelp = "Each line is a JSON object with \"key\" and \"value\". Keys and values that are not UTF-8 are\n" +
-	"base64-encoded in the fields \"key_base64\" and \"value_base64\"."
+	"base64-encoded in the fields \"key_base64\" and \"value_base64\". A key with a lifetime has the time\n" +
+	"that was left at the export in \"ttl\", such as \"1m30s\"."
 
 func newExport(f *kvFlags) *cobra.Command {
 	c := &cobra.Command{
 		Use: "export [PREFIX]", Short: "Print keys and values as JSON Lines", Args: optionalArgs("PREFIX"),
 		Long: "Prints keys and their values in the format that `oarlock kv import` reads. If you give PREFIX, only the\n" +
 			"keys that begin with it are printed.\n\n" + linesHelp + "\n\n" +
-			"This is not a backup. Writes during the export may be missing, and lifetimes (--ttl) are not exported.\n" +
+			"This is not a backup. Writes during the export may be missing.\n" +
 			"Use `oarlock backup` for a complete, consistent copy.\n\n" +
 			"With --shards, the shards are read at different moments. If one does not answer, the export fails.",
 	}
@@ -32,17 +32,13 @@ func newExport(f *kvFlags) *cobra.Command {
 		out := bufio.NewWriter(dataOut)
 		lines := json.NewEncoder(out)
 		lines.SetEscapeHTML(false)
-		count, hadLifetimes := 0, k.MayHaveLifetimes(ctx)
-		_, err := k.Scan(ctx, keyspace.Range{Prefix: cmp.Or(a...)}, func(pair kv.Pair) error {
+		count := 0
+		_, err := k.Scan(ctx, keyspace.Range{Prefix: cmp.Or(a...), WithTTL: true}, func(pair keyspace.Pair) error {
 			count++
 			return lines.Encode(keyspace.NewLine(pair))
 		})
 		if err = errors.Join(err, out.Flush()); err != nil {
 			return fmt.Errorf("the export is incomplete: it ends after %d keys: %w", count, err)
-		}
-		if count > 0 && (hadLifetimes || k.MayHaveLifetimes(ctx)) {
-			fmt.Fprintln(stderr, "warning: the export drops lifetimes, so keys that were set with --ttl, and held locks, "+
-				"never expire after an import; `oarlock backup` keeps them")
 		}
 		return nil
 	})
@@ -59,7 +55,7 @@ func newImport(f *kvFlags) *cobra.Command {
 			"error reports which lines were written. You can then import the same file again.\n\n" +
 			"The import is not atomic: readers see the keys appear in any order.",
 	}
-	c.Flags().DurationVar(&f.ttl, "ttl", 0, "remove the keys after this long (0: never); the timer pauses while there is no leader")
+	c.Flags().DurationVar(&f.ttl, "ttl", 0, "remove the keys after at most this long; the timer pauses while there is no leader")
 	dryRun := c.Flags().Bool("dry-run", false, "check FILE, but change nothing")
 	c.RunE = func(cmd *cobra.Command, a []string) (err error) {
 		file, done, err := openImport(a[0])
@@ -104,7 +100,7 @@ func openImport(name string) (file *os.File, done func() error, err error) {
 		done = func() error { return errors.Join(file.Close(), os.Remove(file.Name())) }
 		input = io.TeeReader(from, file)
 	}
-	if err := keyspace.ReadPairs(input, func(int, kv.Pair) error { return nil }); err != nil {
+	if err := keyspace.ReadPairs(input, func(int, keyspace.Pair) error { return nil }); err != nil {
 		if name == "-" {
 			name = "standard input"
 		}

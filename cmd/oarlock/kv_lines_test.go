@@ -5,11 +5,13 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/keyspace"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
@@ -36,9 +38,10 @@ func TestExportAndImportPreserveBinaryKeys(t *testing.T) {
 		}
 		exported, err := run("export")
 		require.NoError(t, err)
-		require.NoError(t, keyspace.ReadPairs(strings.NewReader(exported), func(_ int, p kv.Pair) error {
+		require.NoError(t, keyspace.ReadPairs(strings.NewReader(exported), func(_ int, p keyspace.Pair) error {
 			to = append(to, string(p.Key))
-			require.Contains(t, pairs, p)
+			require.Contains(t, pairs, p.Pair)
+			require.Zero(t, p.TTL)
 			return nil
 		}))
 		require.ElementsMatch(t, from, to)
@@ -67,4 +70,33 @@ func TestExportAndImportPreserveBinaryKeys(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, "text\n", text)
 	})
+}
+
+func TestExportAndImportKeepTheLifetimesThatAreLeft(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	c := startedCluster(t, 3)
+	c.createKeyValueShards("users", 3)
+	file := filepath.Join(t.TempDir(), "keys.jsonl")
+	export := func(set string, want map[string]time.Duration) {
+		t.Helper()
+		text := c.kvIn(set, "export").succeeds(t)
+		require.Equal(t, len(want), strings.Count(text, "\n"), text)
+		require.NoError(t, keyspace.ReadPairs(strings.NewReader(text), func(_ int, p keyspace.Pair) error {
+			require.Equal(t, "v", string(p.Value))
+			require.LessOrEqual(t, p.TTL, want[string(p.Key)])
+			require.GreaterOrEqual(t, p.TTL, want[string(p.Key)]/2)
+			return nil
+		}))
+		require.NoError(t, os.WriteFile(file, []byte(text), 0o600))
+	}
+	lifetimes := map[string]time.Duration{"a": 0, "b": time.Hour, "c": 100 * time.Hour}
+	for key, ttl := range lifetimes {
+		c.kvIn("", "put", key, "v", "--ttl", ttl.String()).succeeds(t)
+	}
+	export("", lifetimes)
+	c.kvIn("users", "import", file).succeeds(t)
+	export("users", lifetimes)
+	c.kvIn("", "import", file, "--ttl", "10h").succeeds(t)
+	export("", map[string]time.Duration{"a": 10 * time.Hour, "b": time.Hour, "c": 10 * time.Hour})
 }

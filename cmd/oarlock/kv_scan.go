@@ -15,7 +15,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/keyspace"
-	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
 // scanFlags are the flags of kv scan.
@@ -69,7 +68,7 @@ func (s *scanFlags) printKeys(ctx context.Context, k keyspace.Space, a []string,
 	out := bufio.NewWriter(dataOut)
 	defer func() { err = errors.Join(err, out.Flush()) }()
 	last := ""
-	more, err := k.Scan(ctx, keyspace.Range{Prefix: cmp.Or(a...), After: after, Limit: s.limit}, func(pair kv.Pair) error {
+	more, err := k.Scan(ctx, keyspace.Range{Prefix: cmp.Or(a...), After: after, Limit: s.limit}, func(pair keyspace.Pair) error {
 		last = quoteKey(pair.Key)
 		if s.json {
 			line := keyspace.NewLine(pair)

@@ -107,7 +107,7 @@ func reportOutages(ctx context.Context, c *client.Client) {
 func (w *watchFlags) print(key, value []byte, index uint64) (err error) {
 	switch {
 	case w.json:
-		line := watchLine{Line: keyspace.NewLine(kv.Pair{Key: key, Value: value}), Exists: value != nil, Index: index}
+		line := watchLine{Line: keyspace.NewLine(keyspace.Pair{Pair: kv.Pair{Key: key, Value: value}}), Exists: value != nil, Index: index}
 		if value == nil {
 			line.Value = nil
 		}

@@ -33,6 +33,7 @@ const statusJSONHelp = "--json prints an object with the list \"servers\". Each 
 	"  bootstrapped  false: the server is waiting for other initial members, or to be added\n" +
 	"  removed       true: the server is no longer a member\n" +
 	"  timers        true: the state machine has a timer that has not fired yet; otherwise absent\n" +
+	"  timers_now    the cluster time in nanoseconds, on a leader that has such a timer; otherwise absent\n" +
 	"  stopped       why the server's replica has stopped after a failure; empty if it is running\n" +
 	"  notes         the messages in the NOTE column, as human-readable text\n" +
 	"  upgrade       held, version, blockers, level, level_blockers and so on, as in `oarlock upgrade status --json`\n" +

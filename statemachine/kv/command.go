@@ -32,6 +32,7 @@ const (
 
 	queryGetChanged = 5
 	queryGetMissing = 6
+	queryScanExpiry = 7
 )
 
 // command is a decoded command. Its slices share memory with the encoded command.
@@ -161,10 +162,18 @@ func Get(key []byte) []byte {
 // Scan encodes a query for up to limit key-value pairs in the range [from, to). A nil upper bound means that the range
 // is unbounded. The result indicates whether more keys remain. To fetch them, append a zero byte to the last returned
 // key and scan again from there.
-func Scan(from, to []byte, limit int) []byte {
+func Scan(from, to []byte, limit int) []byte { return encodeScan(queryScan, from, to, limit) }
+
+// ScanWithExpiry is like Scan, but each value in the result follows 8 bytes: the cluster time at which its key expires, in
+// big-endian order, or 0 for never. Releases up to 0.10.0 answer it with ErrBadQuery.
+func ScanWithExpiry(from, to []byte, limit int) []byte {
+	return encodeScan(queryScanExpiry, from, to, limit)
+}
+
+func encodeScan(kind uint64, from, to []byte, limit int) []byte {
 	b := make([]byte, 0, 20+len(from)+len(to))
 	b = appendArray(b, 4)
-	b = appendUint(b, queryScan)
+	b = appendUint(b, kind)
 	b = appendBin(b, from)
 	b = appendBinOrNil(b, to)
 	return appendInt(b, int64(limit))

@@ -19,6 +19,7 @@
 //	HashOf            [4]                              [0, hash (8 bytes), count]
 //	GetChanged        [5, key, known]                  as Get, once the value differs from known; nil: once the key exists
 //	GetMissing        [6, key]                         as Get, once the key does not exist
+//	ScanWithExpiry    [7, from, to, limit]             as Scan, with 8 bytes before each value
 //
 // The result of a command is always [code, number]. If the code is CodeBadCommand, CodeUnknownCommand or CodeTooLarge,
 // the command had no effect. Scan and Count cover the range [from, to); a nil upper bound means that the range is

@@ -34,7 +34,7 @@ func parseQuery(encoded []byte) (q query, err error) {
 		q.key = r.readBytes()
 	case q.kind == queryGetChanged && n == 3:
 		q.key, q.known = r.readBytes(), r.readBytesOrNil()
-	case q.kind == queryScan && n == 4:
+	case (q.kind == queryScan || q.kind == queryScanExpiry) && n == 4:
 		q.from, q.to, q.limit = r.readBytes(), r.readBytesOrNil(), r.readInt()
 		valid = q.limit > 0
 	case q.kind == queryCount && n == 3:
@@ -64,7 +64,7 @@ func (q query) answer(view View) ([]byte, error) {
 			return []byte{0x92, byte(CodeNotFound), tagNil}, nil
 		}
 		return appendBin(append(make([]byte, 0, 7+len(value)), 0x92, byte(CodeOK)), value), nil
-	case queryScan:
+	case queryScan, queryScanExpiry:
 		return q.scan(view), nil
 	case queryCount:
 		return appendUint([]byte{0x92, byte(CodeOK)}, uint64(q.count(view))), nil
@@ -79,6 +79,9 @@ func (q query) scan(view View) []byte {
 	b := make([]byte, headerBytesMax, 512)
 	found, size, more := 0, 0, false
 	for key, value := range view.Scan(q.from, q.to) {
+		if q.kind == queryScanExpiry {
+			value = append(binary.BigEndian.AppendUint64(nil, uint64(view.Due(key))), value...)
+		}
 		size += len(key) + len(value)
 		if more = found == int(min(q.limit, ScanLimitMax)) || found > 0 && size > ScanBytesMax; more {
 			break

@@ -182,7 +182,7 @@ func (w *world) loseLiveObject() {
 		w.require(err, ruleTruth, "the last good backup advances although an object is lost")
 	}
 	w.require(w.requireCatchUp(), ruleProgress, "the archive does not recover from a lost object")
-	w.must("backup", "--check", w.cluster.archive)
+	w.must("backup", "--check", w.cluster.archive, "--partial") // A wrong clock can make a group seem to end early.
 	w.excused = append(w.excused, period{w.cluster.began, w.Elapsed()})
 	if isFull(name) && w.archive == archiveInServers && len(w.alarms(w.cluster.servers)) > 0 {
 		// The alarm for a vanished full backup lasts a full interval. The archiver takes up to a quarter more to clear it.

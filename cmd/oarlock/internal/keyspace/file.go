@@ -11,6 +11,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 	"unicode/utf8"
 
 	"github.com/oarlock/oarlock/internal/text/smallfile"
@@ -31,10 +32,14 @@ type Line struct {
 	KeyBase64   []byte  `json:"key_base64,omitempty"`
 	Value       *string `json:"value,omitempty"`
 	ValueBase64 []byte  `json:"value_base64,omitempty"`
+	TTL         string  `json:"ttl,omitempty"`
 }
 
 // NewLine converts a key-value pair to a line of an export.
-func NewLine(pair kv.Pair) (l Line) {
+func NewLine(pair Pair) (l Line) {
+	if pair.TTL != 0 {
+		l.TTL = pair.TTL.String()
+	}
 	if utf8.Valid(pair.Key) {
 		text := string(pair.Key)
 		l.Key = &text
@@ -52,7 +57,7 @@ func NewLine(pair kv.Pair) (l Line) {
 
 // ReadPairs calls the callback for every key-value pair in an import file, with the line number at which the pair begins.
 // The file is a sequence of objects, which may span lines and may be enclosed in a list.
-func ReadPairs(file io.Reader, each func(line int, pair kv.Pair) error) error {
+func ReadPairs(file io.Reader, each func(line int, pair Pair) error) error {
 	buffered := bufio.NewReader(file)
 	if start, err := buffered.Peek(len(backupStart)); err != nil && !errors.Is(err, io.EOF) {
 		return err
@@ -62,7 +67,7 @@ func ReadPairs(file io.Reader, each func(line int, pair kv.Pair) error) error {
 	r := &objectReader{text: textfile.NewReader(buffered), line: 1}
 	r.decoder = json.NewDecoder(r)
 	for {
-		var pair kv.Pair
+		var pair Pair
 		err := r.enterObject()
 		if errors.Is(err, io.EOF) {
 			return nil
@@ -155,7 +160,7 @@ func misplaced(found rune) error {
 }
 
 // readPair reads the rest of an object. It takes each field by itself, because the decoder accepts a repeated one.
-func (r *objectReader) readPair() (pair kv.Pair, err error) {
+func (r *objectReader) readPair() (pair Pair, err error) {
 	fields := make(map[string]string) // those that are not null, by their names in lower case
 	for {
 		token, err := r.decoder.Token()
@@ -175,6 +180,11 @@ func (r *objectReader) readPair() (pair kv.Pair, err error) {
 	}
 	if pair.Key, err = takeField(fields, "key", kv.KeyBytesMax); err != nil {
 		return pair, err
+	}
+	if text, expires := fields["ttl"]; expires {
+		if pair.TTL, err = time.ParseDuration(text); err != nil || pair.TTL <= 0 {
+			return pair, fmt.Errorf(`"ttl" is %q, but must be a positive duration such as "90s"`, smallfile.Excerpt(text))
+		}
 	}
 	pair.Value, err = takeField(fields, "value", kv.ValueBytesMax)
 	return pair, err
@@ -207,8 +217,8 @@ func addField(fields map[string]string, written string, raw []byte) error {
 	name := strings.ToLower(written)
 	_, repeated := fields[name]
 	switch base := strings.TrimSuffix(name, "_base64"); {
-	case base != "key" && base != "value":
-		return fmt.Errorf(`unknown field %q; the fields are "key" and "value"`, smallfile.Excerpt(written))
+	case base != "key" && base != "value" && name != "ttl":
+		return fmt.Errorf(`unknown field %q; the fields are "key", "value" and "ttl"`, smallfile.Excerpt(written))
 	case repeated:
 		return fmt.Errorf("%q appears twice; write one object for each key", name)
 	case string(raw) == "null":

@@ -16,7 +16,8 @@ import (
 
 // readImport returns the pairs of an import file, each with its line, as text.
 func readImport(file string) (pairs []string, err error) {
-	err = ReadPairs(strings.NewReader(file), func(line int, p kv.Pair) error {
+	err = ReadPairs(strings.NewReader(file), func(line int, read Pair) error {
+		p := read.Pair
 		pairs = append(pairs, fmt.Sprintf("%d %q %q", line, p.Key, p.Value))
 		return nil
 	})
@@ -34,9 +35,9 @@ func drawImport(t *rapid.T, list bool) (file string, want []string) {
 	}
 	for i := range rapid.IntRange(0, 5).Draw(t, "pairs") {
 		pair := kv.Pair{Key: content.Draw(t, "key"), Value: content.Draw(t, "value")}
-		object, err := json.Marshal(NewLine(pair))
+		object, err := json.Marshal(NewLine(Pair{Pair: pair}))
 		if rapid.Bool().Draw(t, "indented") {
-			object, err = json.MarshalIndent(NewLine(pair), "", "\t")
+			object, err = json.MarshalIndent(NewLine(Pair{Pair: pair}), "", "\t")
 		}
 		require.NoError(t, err)
 		if i > 0 {
@@ -89,7 +90,8 @@ func TestImportErrorsNameTheLineAndTheCorrection(t *testing.T) {
 		`{"key":"` + strings.Repeat("a", 3*objectBytesMax): `the object is too large`,
 		`["a","b"]`: `where an object should begin`,
 		`{"key":"a","key_base64":"YQ==","value":"b"}`: `both "key" and "key_base64"`,
-		`{"key":"a","value":"b","ttl":5}`:             `unknown field "ttl"; the fields are`,
+		`{"key":"a","value":"b","age":5}`:             `unknown field "age"; the fields are`,
+		`{"key":"a","value":"b","ttl":"0s"}`:          `must be a positive duration`,
 		`{"key":"a","value":"b","key":"c"}`:           `"key" appears twice`,
 		`{"key":"a","value":null}`:                    `needs either "value" or "value_base64"`,
 		`{"key":"a","value":"\ufffd\ud800"}`:          `half of a surrogate pair`,
@@ -154,7 +156,7 @@ func BenchmarkReadPairs(b *testing.B) {
 	b.Run("import", func(b *testing.B) {
 		b.SetBytes(int64(len(file)))
 		for b.Loop() {
-			require.NoError(b, ReadPairs(strings.NewReader(file), func(int, kv.Pair) error { return nil }))
+			require.NoError(b, ReadPairs(strings.NewReader(file), func(int, Pair) error { return nil }))
 		}
 	})
 	b.Run("json", func(b *testing.B) {

@@ -11,11 +11,12 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// Import writes the key-value pairs in a file to the cluster, and returns their number. The keys expire after ttl, unless
-// that is 0. Check the file with ReadPairs first, because Import writes the lines that come before an invalid one.
+// Import writes the key-value pairs in a file to the cluster, and returns their number. A key expires after its own
+// lifetime, or after ttl if that is shorter and not 0.
+// Check the file with ReadPairs first, because Import writes the lines that come before an invalid one.
 func (s Space) Import(ctx context.Context, file io.Reader, ttl time.Duration) (written int, err error) {
 	im := &importer{keys: s, ttl: ttl}
-	if err = ReadPairs(file, func(line int, pair kv.Pair) error { return im.add(ctx, line, pair) }); err == nil {
+	if err = ReadPairs(file, func(line int, pair Pair) error { return im.add(ctx, line, pair) }); err == nil {
 		err = im.flush(ctx)
 	}
 	return im.writtenLines, err
@@ -32,13 +33,13 @@ type importer struct {
 	ttl          time.Duration
 	keys         Space
 	batchKeys    map[string]bool // the keys in the current batch
-	pairs        []kv.Pair
+	pairs        []Pair
 	lineNumbers  []int
 	batchBytes   int
 	writtenLines int // the number of lines written so far
 }
 
-func (im *importer) add(ctx context.Context, line int, pair kv.Pair) error {
+func (im *importer) add(ctx context.Context, line int, pair Pair) error {
 	size := len(pair.Key) + len(pair.Value)
 	if im.batchKeys[string(pair.Key)] || len(im.pairs) == importLinesMax || im.batchBytes+size > importBytesMax {
 		if err := im.flush(ctx); err != nil {
@@ -59,9 +60,12 @@ func (im *importer) flush(ctx context.Context) error {
 	failed := make([]error, len(im.pairs))
 	var running sync.WaitGroup
 	for i, pair := range im.pairs {
+		if im.ttl != 0 && (pair.TTL == 0 || im.ttl < pair.TTL) {
+			pair.TTL = im.ttl
+		}
 		running.Go(func() {
 			failed[i] = im.keys.use(im.keys.ShardOf(pair.Key), func(c *client.Client) error {
-				result, err := c.Propose(ctx, kv.PutExpiring(pair.Key, pair.Value, int64(im.ttl)))
+				result, err := c.Propose(ctx, kv.PutExpiring(pair.Key, pair.Value, int64(pair.TTL)))
 				if err == nil {
 					_, err = kv.DecodePut(result)
 				}

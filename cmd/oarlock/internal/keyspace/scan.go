@@ -13,15 +13,16 @@ import (
 
 // Range selects keys. The zero value selects all.
 type Range struct {
-	Prefix string
-	After  string // if not empty, only the keys after this one
-	Limit  int    // 0 means no limit
+	Prefix  string
+	After   string // if not empty, only the keys after this one
+	Limit   int    // 0 means no limit
+	WithTTL bool   // also read the lifetimes; otherwise each Pair.TTL is 0
 }
 
 // Scan calls the callback for every pair in the range, in key order. more reports whether keys remain beyond the limit.
-func (s Space) Scan(ctx context.Context, r Range, each func(kv.Pair) error) (more bool, err error) {
+func (s Space) Scan(ctx context.Context, r Range, each func(Pair) error) (more bool, err error) {
 	from, to := kv.PrefixRange([]byte(r.Prefix))
-	p := &keyScanner{keys: s, from: string(from), to: to, limit: r.Limit}
+	p := &keyScanner{keys: s, from: string(from), to: to, limit: r.Limit, withTTL: r.WithTTL}
 	if r.After != "" {
 		p.from = max(p.from, r.After+"\x00")
 	}
@@ -35,6 +36,7 @@ type keyScanner struct {
 	from    string
 	to      []byte // nil means no upper bound
 	limit   int
+	withTTL bool
 	hasMore bool
 }
 
@@ -46,11 +48,11 @@ const (
 // shardPage holds the pairs that were fetched from a shard but not yet passed to Scan's callback.
 type shardPage struct {
 	shard int
-	pairs []kv.Pair
+	pairs []Pair
 	more  bool // the shard has keys after these
 }
 
-func (p *keyScanner) forEachPair(ctx context.Context, each func(kv.Pair) error) error {
+func (p *keyScanner) forEachPair(ctx context.Context, each func(Pair) error) error {
 	pages, err := p.fetchFirstPages(ctx)
 	if err != nil {
 		return err
@@ -118,12 +120,12 @@ func (p *keyScanner) fetchPage(ctx context.Context, page *shardPage, from string
 	}
 	ctx, cancel := context.WithTimeout(ctx, p.keys.Timeout)
 	defer cancel()
-	return p.keys.use(page.shard, func(c *client.Client) error {
-		result, err := c.Query(ctx, kv.Scan([]byte(from), p.to, size))
-		if err != nil {
-			return err
+	return p.keys.use(page.shard, func(c *client.Client) (err error) {
+		read := readPage
+		if p.withTTL {
+			read = readPageWithTTL
 		}
-		page.pairs, page.more, err = kv.DecodeScan(result)
+		page.pairs, page.more, err = read(ctx, c, []byte(from), p.to, size)
 		if err == nil && page.more && len(page.pairs) == 0 {
 			err = errors.New("the server returned no keys, although it reported that more remain")
 		}
