@@ -10,7 +10,7 @@ from conftest import SEED
 from one_replica import OneReplica, marked, upgraded
 
 PROGRAM = """
-import copy, heapq, oarlock
+import copy, dataclasses, heapq, oarlock, pydantic
 from oarlock.collections import Queue
 
 class Book:
@@ -20,6 +20,22 @@ class Book:
 
     def content(self):
         return self.pages
+
+@dataclasses.dataclass
+class Job:
+    steps: list[int]
+    name: str = ""
+
+@dataclasses.dataclass
+class Tidy:
+    parts: list[int]
+
+    def __post_init__(self):
+        self.parts = list(self.parts)
+
+class Plan(pydantic.BaseModel):
+    days: list[int] = [2, 1]
+    name: str = ""
 
 def same(value):
     return value
@@ -36,6 +52,9 @@ class Shelf:
         self.loans, self.queue = {{}}, []
         self.rows: dict[str, list[int]] = {{"a": [2, 1]}}
         self.books: list[Book] = [Book()]
+        self.job: Job = Job([2, 1])
+        self.tidy: Tidy = Tidy([2, 1])
+        self.plan: Plan = Plan()
         self.loose, self.memo, self.jobs = {{"a": [[2, 1]]}}, [2, 1], Queue()
 
     @property
@@ -99,6 +118,9 @@ def changes_state(client):
         ("setattr(self.books[0], 'pages', [])", "books"),
         ("reads = self.__reads; reads += 1", None),
         ("self.titles[:].sort()", None),
+        ("j = copy.copy(self.job); j.steps += [1]", "job"),
+        ("j = copy.copy(self.job); j.name += 'a'; j.steps = []", None),
+        ("copy.copy(self).titles.sort()", "titles"),
         ("copy.deepcopy(self).counted", None),
         ("found = {}; found[self.titles[0]] = 1", None),
     ],
@@ -123,6 +145,11 @@ ROUTES = {
     "x = self.titles; x = sorted(x, reverse=True)": False, "y, x = self.titles, [2, 1]": False, "x = same([2, 1])": False,
     "x = {'all': self.titles, 'new': [2, 1]}['new']": False, "for y, x in zip(self.rows.values(), [[2, 1]]): pass": False,
     "x = Book().pages": False, "x = self.memo": False, "x = self.books[0].notes": False,
+    "x = dataclasses.replace(self.job, name='a').steps": True, "j = copy.copy(self.job); x = same(j).steps": True,
+    "x = self.plan.model_copy().days": True, "x = self.plan.model_copy(update={'name': 'a'}).days": True, "x = copy.copy(self.books[0]).pages": True,
+    "x = dataclasses.replace(self.job, steps=[2, 1]).steps": False, "j = copy.copy(self.job); j.steps = j.steps[:]; x = j.steps": False,
+    "x = self.plan.model_copy(deep=True).days": False, "x = self.plan.model_copy(update={'days': [2, 1]}).days": False,
+    "x = dataclasses.replace(self.tidy).parts": False, "x = copy.deepcopy(self.job).steps": False,
 }  # fmt: skip
 WRITES = ["x.sort()", "x.reverse()", "x[0] = x[1]", "del x[0]", "x += [x[0]]", "heapq.heappop(x)", "shorten(x)", "shorten(items=x)", "self.cut(x)"]
 READS = ["sorted(x)", "x = x + x", "x.count(1)", "n = len(x); n += 1", "shorten(x[:])", "self.cut(x, really=False)"]
@@ -139,7 +166,8 @@ def test_a_write_through_other_names_is_refused_if_it_reaches_the_state(load, ro
 
 def test_a_cache_can_become_local(load):
     kind = load("self.found['a'] = 1")
-    assert "give the cache a new name" in marked(kind)[0]
+    (text,) = marked(kind)
+    assert "give the cache a new name" in text and text.endswith(f"found.py:{len(PROGRAM.splitlines())}, in Shelf.look")
     client = OneReplica(kind)
     with upgraded(client, load("self.seen['a'] = 1", "dropped=['found']", "seen", local="seen")):
         assert not changes_state(client)

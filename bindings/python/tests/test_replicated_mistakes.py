@@ -119,6 +119,14 @@ class Draft(pydantic.BaseModel):
     maybe: Optional[float] = None
 class Note(Draft):
     key: float = pydantic.Field(default_factory=random.random)
+class Form(pydantic.BaseModel):
+    title: str = ""
+class Filled(Form):
+    key: float = 1
+class Open(Form, extra="allow"): pass
+@dataclass
+class Sheet:
+    title: str = ""
 class Checked(pydantic.BaseModel, validate_assignment=True):
     a: int = 0
     b: Annotated[int, pydantic.AfterValidator(lambda b: int(random.random()))] = 0
@@ -170,13 +178,14 @@ RANDOM = [
     "Either(None)", "Either(n.maybe)", "Either({}.get(1))", "Either(1); Either()", "Branch()", "Late()", "Outer()", "self.lates[1]", "self.rule.dice",
     "self.rule = Lottery(); self.rule.total()", "self.rule = RULES['lottery'](); self.rule.fee()", "max([1], key=chance)", "unless(False)",
     "Either(0)", "Touched().a = 1", "Touched().missing", "dataclasses.replace(DEALT)", "[Late() for _ in [1]]", "(lambda: Late())()",
+    "form = Form(title='a'); Note(**form.model_dump())", "Note(**dataclasses.asdict(Sheet()))",
 ]  # fmt: skip
 STEADY = [
     "Note(**n.model_dump())", "Note(**self.draft.model_dump(), key=1)", "data = self.draft.model_dump(); data['key'] = 1; Note(**data)",
     "Note.model_validate(n.model_dump())", "Note(**{**self.draft.model_dump(), 'key': 1})", "Checked(c=1)", "self.checked.c = 1",
     "Whole.model_construct()", "Either(n.key)", "Either(at=n.key + 1)", "Either(n.maybe or 1)", "Branch(at=n.key)", "Late(n.key)", "Outer(Late(1))",
     "dataclasses.replace(Late(1))", "isinstance(self.rule, Lottery); self.rule.fee()",
-    "self.lates.get(1)", "Touched().fee()", "self.rule.total()",
+    "self.lates.get(1)", "Touched().fee()", "self.rule.total()", "form = Filled(); Note(**form.model_dump())", "Note(**Open(key=1).model_dump())",
 ]  # fmt: skip
 
 

@@ -44,12 +44,16 @@ SOURCES = {
 ORDERED = [
     "r = list(s)", "r = ','.join(s)", "r = [w.upper() for w in s]", "r = {w: 0 for w in s}", "r = next(iter(s))", "r = [*s]", "r = listed(s)",
     "r = []; r += s", "r = []; r.extend(s)", "r = max(s, key=len)", "r = sorted(s, key=len)", "r, *_ = s", "r = list(enumerate(s))",
-    "r = []\n        for w in s: r.append(w)", "r = list(s); r.sort(key=len)",
+    "r = []\n        for w in s: r.append(w)", "r = list(s); r.sort(key=len)", "for w in s:\n            if w > 'a': return w",
+    "for w in s:\n            if w > 'z': return 'late'\n        r = w", "r = {}\n        for w in s: r[w] = None",
+    "for w in s: self.seen[w] = None\n        r = list(self.seen)",
 ]  # fmt: skip
 UNORDERED = [
     "r = sorted(s)", "r = len(s)", "r = 'a' in s", "r = max(s)", "r = sum(len(w) for w in s)", "r = any(w == 'a' for w in s)", "r = list(s); r.sort()",
     "r = sorted(w.upper() for w in s)", "r = sorted(s, key=lambda w: (len(w), w))", "r = len({w.upper() for w in s})", "r = list(s); r = sorted(r)",
     "r = 0\n        for w in s:\n            if w > 'c': r += 1", "r = dict.fromkeys(WORDS)\n        for w in s: del r[w]", "r = 0; logging.debug('%s', list(s))",
+    "r = 0\n        for w in s:\n            if w > 'c': return 'found'",
+    "r = 0\n        for w in s:\n            if w not in self.rows: raise ValueError('unknown')",
 ]  # fmt: skip
 RUNNER = """
 import json, sys, types
@@ -79,6 +83,76 @@ def test_a_use_of_a_set_is_refused_if_processes_get_different_results(load: Load
         reasons = marked(load(text).Desk)
         assert (len(set(results)) > 1) == (SOURCES[source] and use in ORDERED), (source, use)
         assert ["the order of the set" in reason for reason in reasons] == [True] * (len(set(results)) > 1), (source, use)
+
+
+@pytest.mark.parametrize(
+    ("statement", "is_refused"),
+    [
+        ("self.table[w] = 1", False), ("self.table[w] = n", False), ("self.table[w] = len(self.table)", True), ("self.table['last'] = w", True),
+        ("self.table[w[:1]] = n; n += 1", True), ("if len(self.table) < 3: self.table[w] = 1", True), ("if w > 'c': raise ValueError(w)", True),
+        ("if w > 'c': return 'a'\n            else: return 'b'", True), ("if self.rows.pop(w): return 'a'", True),
+        ("self.count += 1\n            if w > 'c': return 'a'", True),
+    ],
+)  # fmt: skip
+def test_a_loop_over_a_set_passes_only_if_its_order_cannot_matter(load: Load, statement: str, is_refused: bool) -> None:
+    fields = f"{FIELDS}; self.count = 0; self.table: oarlock.Table[str, int] = oarlock.Table()"
+    reasons = marked(load(desk(SETS, fields, f"for w in KNOWN:\n            {statement}", options="atomic=True")).Desk)
+    assert ["the order of the set" in text and "See desk.py:" in text for text in reasons] == [True] * is_refused
+
+
+CLOCKS = """
+import time, uuid
+from datetime import datetime, timezone
+log = logging.getLogger("desk")
+def draw(): return random.random()
+"""
+# Each binds t to a random number.
+DRAWS = ["t = random.random()", "t = draw()", "u = random.random(); t = round(1 - u, 9)", "t = random.random(); t = abs(draw() - t) ** 0.3"]
+LOGGED = [
+    "log.debug('%f', random.random() - t)", "log.debug(f'{t:.3f}')", "if t > 0.5: log.warning('slow: %d', len(self.rows))", "e = t * 1000; print(e)",
+    "log.info('a', extra={'t': t})", "logging.getLogger('a').info('%s', 'slow' if t > 0.5 else 'fast')", "if n and t > 0.5: log.info('%f', time.time())",
+    "log.info('%s %s %s', t, uuid.uuid4().hex[:8], datetime.now(timezone.utc).isoformat())",
+]  # fmt: skip
+KEPT = [
+    "log.debug('%f', t); self.rows.append(t)", "if t > 0.5: log.info('a'); self.rows.append(1)", "if t > 0.5: return 'slow'", "e = t; return str(e)",
+    "log.info('%s', self.rows.append(t))", "if t > 0.5: log.info('%s', self.rows.pop())", "log.info('%s', t > 0.5 and self.rows.pop())",
+    "rows = self.rows; rows += [t]; log.info('%s', t)", "log.info('%s', self.keep(t))", "if t > 0.5: log.info('%s', self.counts[1])",
+    "log.info('%s', t); self.rows[0] = draw()", "log.info('%s', t); e = random.shuffle(self.rows); log.info('%s', e)", "(lambda: self.keep(t))()",
+]  # fmt: skip
+
+
+@pytest.mark.seeded
+@pytest.mark.parametrize("use", LOGGED + KEPT)
+def test_a_random_value_is_refused_unless_it_is_only_logged(load: Load, use: str) -> None:
+    step = f"{random.Random(f'{SEED} {use}').choice(DRAWS)}\n        {use}"
+    fields = "self.rows: list[float] = [1.0, 2.0]; self.counts: collections.defaultdict[int, int] = collections.defaultdict(int)"
+    kind = load(desk(CLOCKS, fields, step, "(self.rows, self.counts)", members="def keep(self, t): self.rows.append(t)")).Desk
+    assert bool(marked(kind)) == (len({kind().step(1) for _ in range(200)}) > 1) == (use in KEPT)
+
+
+@pytest.mark.parametrize(
+    ("step", "advice"),
+    [
+        ("self.count = uuid.uuid4().int", "from_caller(uuid.uuid4),"), ("self.count = random.randrange(n)", "as an argument, and"),
+        ("self.count = datetime.now(timezone.utc).second", "from_caller(lambda: datetime.now(timezone.utc)),"), ("Slip()", "from_caller(time.time),"),
+    ],
+)  # fmt: skip
+def test_a_refusal_names_the_line_and_a_cure_that_can_be_pasted(load: Load, step: str, advice: str) -> None:
+    source = desk(f"{CLOCKS}@dataclass\nclass Slip:\n    at: float = field(default_factory=time.time)", step=step)
+    (text,) = marked(load(source).Desk)
+    assert advice in text and text.endswith(f"See desk.py:{len(source.splitlines()) - 1}, in Desk.step")
+
+
+@pytest.mark.parametrize("head", ["@dataclass\nclass {}:", "class {}(pydantic.BaseModel):"])
+@pytest.mark.parametrize(
+    ("default", "created"),
+    [("random.random()", "Slip()"), ("1 + draws.random()", "Heir()"), ("random.random()", "Slip(at=1.0)"), ("random.random()", "Fixed()"), ("float(1)", "Slip()")],
+)
+def test_a_default_is_refused_if_each_import_gives_another(load: Load, head: str, default: str, created: str) -> None:
+    classes = f"__file__, draws = 'desk.py', random\n{head.format('Slip')}\n    at: float = {default}\nclass Heir(Slip): pass\n"
+    source = desk(classes + head.replace("(pydantic.BaseModel)", "").format("Fixed(Slip)") + "\n    at: float = 1.0", result=f"{created}.at")
+    differs = load(source).Desk().step(1) != load(source).Desk().step(1)
+    assert [".at from a default that calls" in text for text in marked(load(source).Desk)] == [True] * differs
 
 
 @pytest.mark.parametrize(("result", "is_refused"), [("hash(n)", True), ("hash(len(n))", False)])

@@ -7,17 +7,18 @@ from __future__ import annotations
 
 import ast
 import collections
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any, Optional
 
+from .._table import Table
 from .._values._objects import attributes_of
 from ._constructors import read_after_restore
 from ._flow import NOTHING, Fact, Facts, Flow, Frame, around, is_called_by, subject_of
-from ._functions import unwrap
 from ._implicit import called_name
 from ._inference import Program, resolve
+from ._logged_values import has_no_effect
 from ._refusals import Finding
-from ._search import Search
+from ._search import Body, Search
 
 _SET = frozenset([Fact("set")])
 _OPERATORS = (ast.BitAnd, ast.BitOr, ast.BitXor, ast.Sub)
@@ -46,13 +47,12 @@ def ordered_sets(program: Program) -> Iterator[Finding]:
         for body in bodies:
             flow.read(body)
         uses = [(frame, node) for frame in flow.frames for node in frame.facts if frame.names(node) and _needs_order(node, frame)]
-        for frame, node in uses[:1]:
-            function = frame.body.function
-            place = "" if function is unwrap(command.function) else f" in {function.__qualname__}"
+        for frame, node in [(frame, node) for frame, node in uses if not _is_looped_in_any_order(node, frame.body, program)][:1]:
             yield Finding(
                 str(command),
-                f"the {command.kind} {command} uses the order of the set `{ast.unparse(node):.80}`{place}, which differs between processes, so the "
-                "replicas can diverge: pass the set through sorted(), with a key that no two items share, or remove duplicates with dict.fromkeys()",
+                f"the {command.kind} {command} uses the order of the set `{ast.unparse(node):.80}`, which differs between processes, so the "
+                "replicas can diverge: pass the set through sorted(), with a key that no two items share, or remove duplicates with dict.fromkeys(). "
+                f"See {frame.body.place(node)}",
             )
 
 
@@ -123,6 +123,53 @@ def _needs_order(node: ast.AST, frame: Frame) -> bool:
         return _has_ties(parent)
     ordered = _ordered_result(node, frame)
     return isinstance(parent, (ast.FormattedValue, ast.YieldFrom)) or (ordered is not None and not _loses_order(ordered, frame) and not _may_be_single(node, frame))
+
+
+def _is_looped_in_any_order(node: ast.AST, body: Body, program: Program) -> bool:
+    """Recognizes a loop that only looks for any item of some kind, or only enters each item into a table."""
+    loop = body.parents[node]
+    if not isinstance(loop, ast.For) or not isinstance(loop.target, ast.Name):
+        return False
+    item = loop.target.id
+    inside = {inner for other in body.nodes for part in _scope_of(item, other) for inner in ast.walk(part)}
+    keeps_last_item = any(isinstance(use, ast.Name) and use.id == item and isinstance(use.ctx, ast.Load) for use in body.nodes.keys() - inside)
+    exits = {text for statement in loop.body for text in _exits(statement, body)}
+    return not keeps_last_item and ((len(exits) == 1 and None not in exits) or _fills_table(loop, body, program))
+
+
+def _scope_of(variable: str, node: ast.AST) -> Sequence[ast.AST]:
+    """Returns the code in which a loop gives a variable its value."""
+    if isinstance(node, ast.For):
+        return node.body if ast.unparse(node.target) == variable else []
+    return [node] if any(ast.unparse(loop.target) == variable for loop in getattr(node, "generators", ())) else []
+
+
+def _exits(statement: ast.stmt, body: Body) -> Iterator[Optional[str]]:
+    """Yields each constant ``return`` or ``raise`` in a statement, and None for any other effect."""
+    if isinstance(statement, ast.If) and not body.callees.get(statement) and has_no_effect(statement.test, body):
+        for inner in (*statement.body, *statement.orelse):
+            yield from _exits(inner, body)
+    elif isinstance(statement, ast.Return) and (statement.value is None or isinstance(statement.value, ast.Constant)):
+        yield ast.unparse(statement)
+    elif isinstance(statement, ast.Raise) and not any(isinstance(node, ast.Name) and node.id in body.variables for node in ast.walk(statement)):
+        yield ast.unparse(statement)
+    elif not isinstance(statement, ast.Continue) and not has_no_effect(statement, body):
+        yield None
+
+
+def _fills_table(loop: ast.For, body: Body, program: Program) -> bool:
+    """Recognizes ``self.table[item] = None``, also with a variable as the row. A table has the order of its keys."""
+    statement, *others = loop.body
+    if others or not isinstance(statement, ast.Assign) or len(statement.targets) > 1:
+        return False
+    target = statement.targets[0]
+    if not isinstance(target, ast.Subscript) or not isinstance(target.value, ast.Attribute):
+        return False
+    key = target.slice.elts if isinstance(target.slice, ast.Tuple) else [target.slice]
+    is_plain = all(isinstance(part, (ast.Name, ast.Constant)) for part in (*key, statement.value)) and ast.unparse(loop.target) in map(ast.unparse, key)
+    owners = program.objects(body.of(target.value.value))
+    types = [field.type for owner in owners for field in program.types[owner.cls].fields if field.name == target.value.attr]
+    return is_plain and bool(types) and all(Table in (t.cls, t.container) for t in types)
 
 
 def _may_be_single(node: ast.AST, frame: Frame) -> bool:
