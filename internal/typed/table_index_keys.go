@@ -115,7 +115,8 @@ func (t *table) keepAllTails() {
 func (t *table) eachStored(index rows.Tree, span rows.Span, yield func(indexEntry) bool) {
 	t.storedLoops++
 	defer func() {
-		if t.storedLoops--; t.storedLoops == 0 {
+		t.storedLoops--
+		if t.storedLoops == 0 {
 			t.deletedTails = nil
 		}
 	}()
