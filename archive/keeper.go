@@ -30,6 +30,7 @@ type keeper struct {
 	// backups would only fill it.
 	unverified bool
 	retention  time.Duration // the result of findRetention in this round
+	listsLate  bool          // a listing has lacked an object that was stored
 
 	rereading rereading
 	lost      object // a full backup that has vanished; zero if there is no such problem
@@ -88,6 +89,9 @@ func (k *keeper) round(ctx context.Context) (again bool, err error) {
 		return err
 	}
 	c, err := k.list(ctx, k.damaged)
+	if err == nil {
+		err = k.checkListingIsCurrent(ctx, c)
+	}
 	if step("list the archive", err) != nil {
 		return false, err
 	}
@@ -115,6 +119,21 @@ func (k *keeper) round(ctx context.Context) (again bool, err error) {
 		_ = step("read its objects again", k.reread(ctx, c))
 	}
 	return again || len(k.damaged) > known, errors.Join(verifyErr, fullErr)
+}
+
+// checkListingIsCurrent fails if a listing lacks the newest full backup, although the store delivers it. Each round would
+// otherwise take another one, which the next listing lacks too.
+func (k *keeper) checkListingIsCurrent(ctx context.Context, c *catalog) error {
+	base := k.load().base
+	if base.last == 0 || slices.ContainsFunc(c.all, func(o object) bool { return o.name() == base.name() }) {
+		return nil
+	}
+	if _, err := k.objects.describeFull(ctx, base); err != nil {
+		return nil //nolint:nilerr // The listing may be right, and the round replaces the full backup.
+	}
+	k.listsLate = true
+	return fmt.Errorf("the listings of %s are late: they lack %s, which is stored; a restore may miss the newest writes, so "+
+		"use a store whose listings are consistent", k.store, base.name())
 }
 
 // forgetDeleted removes the objects that no longer exist from k.damaged, which would otherwise grow for ever.

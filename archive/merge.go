@@ -18,11 +18,40 @@ const (
 // merge combines tails (small log objects) into larger objects. A week of tails would make listings and restores slow.
 func (k *keeper) merge(ctx context.Context, c *catalog) error {
 	tails := slices.DeleteFunc(slices.Clone(c.segments), func(o object) bool { return o.kind != kindTail })
+	if k.listsLate {
+		var err error
+		if tails, err = k.deleteMerged(ctx, c, tails); err != nil {
+			return err
+		}
+	}
 	if len(tails) < mergeTailsMin {
 		return nil
 	}
 	slices.SortFunc(tails, func(a, b object) int { return cmp.Or(cmp.Compare(a.writer, b.writer), cmp.Compare(a.number, b.number)) })
 	return k.mergeTails(ctx, tails)
+}
+
+// deleteMerged deletes the tails that a listed and intact log object contains, and returns the others.
+func (k *keeper) deleteMerged(ctx context.Context, c *catalog, tails []object) ([]object, error) {
+	for _, log := range c.segments {
+		contains := func(tail object) bool {
+			return tail.writer == log.writer && log.number <= tail.number && tail.number < log.number+log.count
+		}
+		if log.kind != kindLog || !slices.ContainsFunc(tails, contains) {
+			continue
+		}
+		if err := k.objects.verifySegment(ctx, log); k.noteDamage(k.damaged, err) {
+			continue
+		} else if err != nil {
+			return nil, err
+		}
+		merged := slices.DeleteFunc(slices.Clone(tails), func(tail object) bool { return !contains(tail) })
+		if err := k.delete(ctx, merged); err != nil {
+			return nil, err
+		}
+		tails = slices.DeleteFunc(tails, contains)
+	}
+	return tails, nil
 }
 
 // mergeTails merges tails that are sorted by writer and number. It leaves out those that are unavailable.
@@ -88,6 +117,9 @@ func (k *keeper) mergeInto(ctx context.Context, merged object, tails []object) e
 		return errors.Join(errors.New(err.Error()), k.store.Delete(ctx, merged.name()))
 	} else if err != nil {
 		return err
+	}
+	if k.listsLate { // The listings would show a gap. A later round deletes the tails, in deleteMerged.
+		return nil
 	}
 	return k.delete(ctx, tails)
 }

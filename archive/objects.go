@@ -119,6 +119,19 @@ func (s *storedStream) open() error {
 	return err
 }
 
+// substituteBytesMax is more than the size of any page that a proxy sends in place of an object.
+const substituteBytesMax = 1 << 20
+
+// endsElsewhereThan reports whether the download is short, and lacks the listed size. Its contents then say nothing about the
+// object. A size of 0 is unknown.
+func (s *storedStream) endsElsewhereThan(listedBytes int64) bool {
+	if listedBytes == 0 {
+		return false
+	}
+	_, err := io.CopyN(io.Discard, s, substituteBytesMax-s.offset)
+	return errors.Is(err, io.EOF) && s.offset != listedBytes
+}
+
 func (s *storedStream) close() {
 	if s.file != nil {
 		_ = s.file.Close() // The object was only read.
@@ -162,6 +175,8 @@ func (r *objectReader) read(ctx context.Context, o object, use func(io.Reader) e
 		return passed.error
 	case stored.err != nil:
 		err = stored.err
+	case stored.endsElsewhereThan(o.bytes):
+		err = fmt.Errorf("the store has sent %d bytes, but lists %d; try again, and check any proxy before it", stored.offset, o.bytes)
 	case !errors.Is(err, backup.ErrDamaged) && !errors.Is(err, backup.ErrVersion):
 		err = fmt.Errorf("%w: %s", backup.ErrDamaged, err.Error())
 	}

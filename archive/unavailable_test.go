@@ -3,6 +3,8 @@ package archive
 import (
 	"context"
 	"io"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -81,5 +83,68 @@ func TestArchiverContinuesAfterUnavailableObjects(t *testing.T) {
 				require.Len(s, s.store.named(kindFull), 2, "kind %q, restart %v", kind, restart)
 			})
 		}
+	}
+}
+
+// substitutingStore sends a page of text in place of one object.
+type substitutingStore struct {
+	*memoryStore
+	name, page string
+}
+
+func (s substitutingStore) Get(ctx context.Context, name string) (io.ReadCloser, error) {
+	if name == s.name {
+		return io.NopCloser(strings.NewReader(s.page)), nil
+	}
+	return s.memoryStore.Get(ctx, name)
+}
+
+func TestPageInPlaceOfAnObjectIsNoDamage(t *testing.T) {
+	play(t, func(s scene) {
+		s.archive(Options{}, 6*time.Second)
+		for _, o := range s.store.named("") {
+			for _, page := range []string{"", "<html>Sign in</html>"} {
+				info, err := s.cluster.restore(s.T, substitutingStore{s.store, o.name(), page}, Point{})
+				require.NotErrorIs(s, err, ErrUnreachable)
+				require.True(s, err != nil || info.Last == s.cluster.end())
+			}
+		}
+	})
+}
+
+// lateStore lists an object only some time after it was stored.
+type lateStore struct {
+	*memoryStore
+	delay  time.Duration
+	stored map[string]time.Time
+}
+
+func (s lateStore) Put(ctx context.Context, name string, from io.Reader, sizeHint int64) error {
+	s.with(func() { s.stored[name] = time.Now() })
+	return s.memoryStore.Put(ctx, name, from, sizeHint)
+}
+
+func (s lateStore) List(ctx context.Context, prefix string) ([]Object, error) {
+	listed, err := s.memoryStore.List(ctx, prefix)
+	s.with(func() {
+		listed = slices.DeleteFunc(listed, func(o Object) bool { return time.Since(s.stored[o.Name]) < s.delay })
+	})
+	return listed, err
+}
+
+func TestLateListingsCauseNoFurtherFullBackups(t *testing.T) {
+	slowtest.Mark(t)
+	for _, delay := range []time.Duration{3 * time.Second, 100 * time.Second} {
+		play(t, func(s scene) {
+			ctx, cancel := context.WithTimeout(s.Context(), 17*time.Minute)
+			defer cancel()
+			ended := make(chan error)
+			go func() { ended <- run(ctx, s.cluster, lateStore{s.store, delay, map[string]time.Time{}}, Options{}) }()
+			s.cluster.write(10*time.Second, 16*time.Minute)
+			require.NoError(s, <-ended)
+			require.Len(s, s.store.named(kindFull), 1)
+			require.Less(s, len(s.store.named(kindTail)), 200, "merged tails are deleted")
+			require.Equal(s, s.cluster.end(), s.mustRestore(Point{}).Last)
+		})
 	}
 }

@@ -18,6 +18,7 @@ import (
 	"net/http"
 	"net/url"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -48,10 +49,12 @@ type store struct {
 	bucket, prefix string // prefix is empty or ends with a slash
 }
 
-// Open returns the store at s3://BUCKET/PREFIX. getenv supplies the usual AWS variables. Open makes no network request,
+// Open returns the store at s3://BUCKET/PREFIX. variables supplies the usual ones of AWS. Open makes no network request,
 // and the store contacts only the endpoint and, for a web identity, the token service. It never asks an instance-metadata
 // service for credentials.
-func Open(location string, getenv func(string) string) (archive.Store, error) {
+func Open(location string, variables func(string) string) (archive.Store, error) {
+	// A secret that was made with echo ends in a line break.
+	getenv := func(name string) string { return strings.TrimSpace(variables(name)) }
 	transport, err := minio.DefaultTransport(true) // it also serves http
 	if err != nil {
 		return nil, err
@@ -88,7 +91,7 @@ func openOn(transport http.RoundTripper, location string, getenv func(string) st
 		transport = amazonTransport{next: transport, named: named, bucket: bucket, keys: keys}
 	}
 	client, err := minio.NewCore(endpoint.Host, &minio.Options{
-		Creds: keys, Secure: endpoint.Scheme == "https", Region: region, Transport: transport,
+		Creds: keys, Secure: endpoint.Scheme == "https", Region: region, Transport: listingTransport{transport},
 		MaxRetries: 3, // the archiver has its own retries, which it reports
 	})
 	if err != nil {
@@ -265,7 +268,7 @@ func (s *store) Get(ctx context.Context, name string) (io.ReadCloser, error) {
 	d := &download{get: func(o minio.GetObjectOptions) (io.ReadCloser, http.Header, error) {
 		body, _, header, err := s.client.GetObject(ctx, s.bucket, s.prefix+name, o)
 		if minio.ToErrorResponse(err).Code == "NoSuchKey" {
-			return nil, nil, fs.ErrNotExist
+			return nil, nil, s.confirmMissing(ctx, name)
 		}
 		return body, header, describe(err)
 	}}
@@ -274,6 +277,19 @@ func (s *store) Get(ctx context.Context, name string) (io.ReadCloser, error) {
 		return nil, err
 	}
 	return d, nil
+}
+
+// confirmMissing returns fs.ErrNotExist if the listing lacks an object, too. The status 404 alone does not show a loss: a
+// proxy also sends it while it has no route.
+func (s *store) confirmMissing(ctx context.Context, name string) error {
+	listed, err := s.List(ctx, name)
+	switch {
+	case err != nil:
+		return fmt.Errorf("the S3 server responded with 404, and cannot list the object: %v", err) //nolint:errorlint // It must not match fs.ErrNotExist.
+	case slices.ContainsFunc(listed, func(o archive.Object) bool { return o.Name == name }):
+		return errors.New("the S3 server responded with 404, but still lists the object; try again, and check any proxy before the server")
+	}
+	return fs.ErrNotExist
 }
 
 // download is the body of an object.
