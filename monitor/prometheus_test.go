@@ -121,6 +121,16 @@ func TestLeaderTileShowsOnlyThePresentLeader(t *testing.T) {
 	require.NoError(t, err, "%s", output)
 }
 
+func TestEveryAlertJudgesEachNamespaceByItself(t *testing.T) {
+	rules, err := os.ReadFile("../deploy/prometheus/alerts.yml")
+	require.NoError(t, err)
+	groupings := regexp.MustCompile(`\b(by|on) \([^)]*\)`).FindAllString(string(rules), -1)
+	require.NotEmpty(t, groupings)
+	for _, grouping := range groupings {
+		require.Contains(t, grouping, "(job, namespace")
+	}
+}
+
 func TestEveryShippedScrapeJobKeepsTheLabels(t *testing.T) {
 	job, keeps := regexp.MustCompile(`job_name:|kind: (Pod|Service)Monitor`), regexp.MustCompile(`(?m)^[ -]*honor(_l|L)abels: true`)
 	jobs := 0

@@ -404,3 +404,34 @@ tests:
       - {eval_time: 30h, alertname: OarlockLogLinesLost, exp_alerts: []}
       - {eval_time: 30h, alertname: OarlockTrouble, exp_alerts: []}
       - {eval_time: 30h, alertname: OarlockVersionsDiffer, exp_alerts: []}
+  - name: OarlockClustersMixed
+    interval: 1m
+    input_series:
+      - {series: 'oarlock_info{job="oarlock", namespace="a", server="1", cluster="1a"}', values: '1x20'}
+      - {series: 'oarlock_info{job="oarlock", namespace="a", server="2", cluster="2b"}', values: '1x20'}
+      - {series: 'oarlock_info{job="oarlock", namespace="b", server="1", cluster="3c"}', values: '1x20'}
+      - {series: 'oarlock_info{job="oarlock", namespace="b", server="2", cluster="00-00"}', values: '1x20'}
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: OarlockClustersMixed
+        exp_alerts:
+          - exp_labels: {job: "oarlock", namespace: "a", severity: "warning"}
+            exp_annotations: {summary: "2 clusters share a job and a namespace. Give the targets of each their own label `namespace`."}
+  - name: A healthy namespace hides no other
+    interval: 1m
+    input_series:
+      - {series: 'up{job="oarlock", namespace="healthy"}', values: '1x20'}
+      - {series: 'up{job="oarlock", namespace="gone"}', values: '1 1 stale'}
+      - {series: 'oarlock_leader{job="oarlock", namespace="healthy", group="1", server="1"}', values: '1x20'}
+      - {series: 'oarlock_leader{job="oarlock", namespace="stopped", group="1", server="1"}', values: '0x20'}
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: OarlockClusterDown
+        exp_alerts:
+          - exp_labels: {job: "oarlock", namespace: "gone", severity: "critical"}
+            exp_annotations: {summary: "No server of oarlock answers: the cluster is down, or Prometheus cannot reach it."}
+      - eval_time: 15m
+        alertname: OarlockNoLeader
+        exp_alerts:
+          - exp_labels: {job: "oarlock", namespace: "stopped", group: "1", severity: "critical"}
+            exp_annotations: {summary: "Group 1 has no leader: writes are unavailable. See `oarlock status`."}
