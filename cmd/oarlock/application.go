@@ -15,6 +15,7 @@ import (
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/internal/node/offline"
+	"github.com/oarlock/oarlock/internal/text/shell"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -26,9 +27,9 @@ func startAdvice(servers, configPath string, id any) string {
 		return fmt.Sprintf("start %s with the usual program and options", servers)
 	case record == nil:
 		return fmt.Sprintf("start %s with your application (for the built-in key-value store: `oarlock node %s %v`)",
-			servers, configPath, id)
+			servers, shell.Word(configPath), shell.Word(fmt.Sprint(id)))
 	case record.Name == appname.KeyValue:
-		return fmt.Sprintf("start %s: `oarlock node %s %v`", servers, configPath, id)
+		return fmt.Sprintf("start %s: `oarlock node %s %v`", servers, shell.Word(configPath), shell.Word(fmt.Sprint(id)))
 	case record.Name == "":
 		return fmt.Sprintf("start %s with your application", servers)
 	default:
@@ -44,7 +45,7 @@ func emptyStartAdvice(configPath string, id raft.ServerID) string {
 	case addressesIn(configPath) != nil:
 		return "start it (after `oarlock join`, unless it starts from a list of members)"
 	}
-	return fmt.Sprintf("run `oarlock join %s %d`, start it", configPath, id)
+	return fmt.Sprintf("run `oarlock join %s %d`, start it", shell.Word(configPath), id)
 }
 
 // restoreHelp ends the help of the commands that write or read a backup.
@@ -72,10 +73,11 @@ func restoreAdvice(r *offline.Recovery, source string, partial bool) string {
 }
 
 func initCommand(source string, partial bool) string {
+	command := "oarlock init CONFIG --from-backup " + shell.Word(source)
 	if partial {
-		source += " --partial"
+		command += " --partial"
 	}
-	return "oarlock init CONFIG --from-backup " + source
+	return command
 }
 
 // describeApplication names an application, with its version if it declares one.

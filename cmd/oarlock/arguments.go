@@ -11,6 +11,8 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+
+	"github.com/oarlock/oarlock/internal/text/shell"
 )
 
 // defaultConfig is the configuration file that a command uses if the user names none.
@@ -81,8 +83,9 @@ func refuseVerb(c *cobra.Command, path string) error {
 	if !isVerb {
 		return nil
 	}
+	meantArgs := cmp.Or(meant, c.Name()+" --help")
 	return withCode(exitUsage, fmt.Errorf("%q is not a subcommand, and nothing was written; did you mean `oarlock %s`? "+
-		"To copy the cluster's data to that path, write ./%[1]s", path, cmp.Or(meant, c.Name()+" --help")))
+		"To copy the cluster's data to that path, write ./%[1]s", path, meantArgs))
 }
 
 // isStrayVerb reports whether a word is one of strayVerbs, and no file has that name.
@@ -100,7 +103,7 @@ func configAndFileArgs(c *cobra.Command, given []string) error {
 		return exactArgs("FILE")(c, nil)
 	}
 	if len(given) == 2 && !isFile(given[0]) && isFile(given[1]) && strings.HasSuffix(given[1], ".toml") {
-		return withCode(exitUsage, fmt.Errorf("CONFIG must come first: %s %s %s", c.CommandPath(), given[1], given[0]))
+		return withCode(exitUsage, fmt.Errorf("CONFIG must come first: %s %s %s", c.CommandPath(), shell.Word(given[1]), shell.Word(given[0])))
 	}
 	return exactArgs([]string{"CONFIG", "FILE"}[:min(len(given), 2)]...)(c, given)
 }
@@ -158,8 +161,11 @@ func suggestArgumentOrder(c *cobra.Command, given []string) string {
 	if at < 1 || !isServerOrChange(given[0]) || isFile(given[0]) {
 		return ""
 	}
-	words := append([]string{c.CommandPath(), given[at]}, given[:at]...)
-	return strings.Join(append(words, given[at+1:]...), " ")
+	line := c.CommandPath()
+	for _, word := range slices.Concat(given[at:at+1], given[:at], given[at+1:]) {
+		line += " " + shell.Word(word)
+	}
+	return line
 }
 
 func isServerOrChange(word string) bool {

@@ -10,6 +10,7 @@ import (
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/node/datadir"
+	"github.com/oarlock/oarlock/internal/text/shell"
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
@@ -31,8 +32,8 @@ func hasAddedMembers(conf *config.Config) bool {
 func notFormattedError(conf *config.Config, m config.Member) error {
 	err := fmt.Errorf("%w: %s (if the server has run before, check that its disk is mounted)",
 		persistentlog.ErrNotFormatted, conf.DataDir(m))
-	join := fmt.Sprintf("`oarlock join %s %d`", conf.Path(), m.ID)
-	replace := fmt.Sprintf("`oarlock member replace %s %d`", conf.Path(), m.ID)
+	join := fmt.Sprintf("`oarlock join %s %d`", shell.Word(conf.Path()), m.ID)
+	replace := fmt.Sprintf("`oarlock member replace %s %d`", shell.Word(conf.Path()), m.ID)
 	joined, _ := datadir.Dir(conf.DataDir(m)).Joined() // Best effort: the marker only selects the advice.
 	switch {
 	case isGenerated(conf.Path()):
@@ -47,11 +48,11 @@ func notFormattedError(conf *config.Config, m config.Member) error {
 	case len(conf.Members) == 1:
 		return fmt.Errorf("%w; if the disk of the cluster's only server is lost, restore a backup: see `oarlock init --help`; if the "+
 			"cluster has servers that the file lacks: run %s, start the server, then run %s; only if the cluster has never run: "+
-			"`oarlock init %s --member %d` creates a new, empty store", err, join, replace, conf.Path(), m.ID)
+			"`oarlock init %s --member %d` creates a new, empty store", err, join, replace, shell.Word(conf.Path()), m.ID)
 	}
 	return fmt.Errorf("%w; if the cluster has run before, this server has lost its disk: run %s, start the server, "+
 		"then run %s; only if the cluster has never run: `oarlock init %s --member %d` creates a new, empty store",
-		err, join, replace, conf.Path(), m.ID)
+		err, join, replace, shell.Word(conf.Path()), m.ID)
 }
 
 // learnClusterID asks a server for the cluster id if conf lacks it, as in a pod whose configuration and volume name no
@@ -93,11 +94,11 @@ func refuseSecondBootstrap(conf *config.Config, members []config.Member, force b
 		}
 	}
 	advice := fmt.Sprintf("if the disk of server %d is lost: run `oarlock join %s %d`, start the server, "+
-		"then run `oarlock member replace %s %d`", m.ID, conf.Path(), m.ID, conf.Path(), m.ID)
+		"then run `oarlock member replace %s %d`", m.ID, shell.Word(conf.Path()), m.ID, shell.Word(conf.Path()), m.ID)
 	if i := slices.IndexFunc(members, func(m config.Member) bool { return !m.Founder }); i >= 0 && !force {
 		id := members[i].ID
 		return fmt.Errorf("member %d of %s has founder = false, so it must join a running cluster: format its directory with "+
-			"`oarlock join %s %d`; nothing was changed", id, conf.Path(), conf.Path(), id)
+			"`oarlock join %s %d`; nothing was changed", id, conf.Path(), shell.Word(conf.Path()), id)
 	}
 	if hasAddedMembers(conf) && !force {
 		return fmt.Errorf("%s lists members with founder = false, which suggests that the cluster has run before; "+

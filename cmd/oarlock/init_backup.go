@@ -16,6 +16,7 @@ import (
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/node/offline"
+	"github.com/oarlock/oarlock/internal/text/shell"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -89,7 +90,7 @@ func (f *restoreFlags) restore(ctx context.Context, path string, conf *config.Co
 	if len(info.Parts) > 0 {
 		printMissing(stdout, info.Missing)
 		if n := len(info.Missing); n > 0 && info.BelongsToCatalog(info.Missing[n-1].Group) {
-			fmt.Fprintf(stdout, "a missing shard is unavailable until you run: oarlock recover %s --group N, with --from-backup FILE or --empty\n", path)
+			fmt.Fprintf(stdout, "a missing shard is unavailable until you run: oarlock recover %s --group N, with --from-backup FILE or --empty\n", shell.Word(path))
 		}
 		fmt.Fprintf(stdout, "restored server %d in %s: %s of cluster %s, the oldest from a backup of %s\n",
 			m.ID, conf.DataDir(m), countGroups(info), info.Cluster, formatExactTime(oldestMoment(info)))
@@ -105,7 +106,7 @@ func (f *restoreFlags) restore(ctx context.Context, path string, conf *config.Co
 		fmt.Fprintf(stdout, "application: %s\n", describeApplication(info.Application, info.Version))
 	}
 	fmt.Fprintln(stdout, startAdvice("the server", path, m.ID))
-	fmt.Fprintf(stdout, "then, for each other server: oarlock join %s ID\n", path)
+	fmt.Fprintf(stdout, "then, for each other server: oarlock join %s ID\n", shell.Word(path))
 	f.adviseRollbacks(path, info, source.At.Time)
 	fmt.Fprintln(stdout, "unless this is only a test copy, never start a server of the old cluster again")
 	return nil
@@ -116,16 +117,16 @@ func (f *restoreFlags) adviseRollbacks(path string, info backup.Info, at time.Ti
 	if !f.withoutShards || len(info.Shards) == 0 {
 		return
 	}
-	from := f.from
-	if from == stdioName {
-		from = "FILE"
+	sourceArgs := shell.Word(f.from)
+	if f.from == stdioName {
+		sourceArgs = "FILE"
 	}
 	if !at.IsZero() {
-		from += " --until " + at.UTC().Format(time.RFC3339Nano)
+		sourceArgs += " --until " + at.UTC().Format(time.RFC3339Nano)
 	}
 	fmt.Fprintln(stdout, "the shards are unavailable, and their data is only in the backup; once all servers are members, run:")
 	for _, set := range info.Shards {
-		fmt.Fprintf(stdout, "  oarlock rollback %s %s --shards %s --other-cluster\n", path, from, set.Name)
+		fmt.Fprintf(stdout, "  oarlock rollback %s %s --shards %s --other-cluster\n", shell.Word(path), sourceArgs, shell.Word(set.Name))
 	}
 }
 

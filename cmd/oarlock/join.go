@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/join"
+	"github.com/oarlock/oarlock/internal/text/shell"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -77,10 +78,10 @@ func runJoin(path, word string, r join.Request, asJSON bool) error {
 	fmt.Fprintf(out, "formatted server %d in %s; it is not a member yet\n", m.ID, conf.DataDir(m))
 	fmt.Fprintln(out, startAdvice("the server", path, m.ID))
 	if joined.MayBeMember {
-		fmt.Fprintf(out, "then replace its lost store: oarlock member replace %s %d\n", path, m.ID)
-		fmt.Fprintf(out, "or, if it was never a member, add it: oarlock member add %s %d\n", path, m.ID)
+		fmt.Fprintf(out, "then replace its lost store: oarlock member replace %s %d\n", shell.Word(path), m.ID)
+		fmt.Fprintf(out, "or, if it was never a member, add it: oarlock member add %s %d\n", shell.Word(path), m.ID)
 	} else {
-		fmt.Fprintf(out, "then add it: oarlock member add %s %d\n", path, m.ID)
+		fmt.Fprintf(out, "then add it: oarlock member add %s %d\n", shell.Word(path), m.ID)
 	}
 	elsewhere := fmt.Sprintf("write %d@%s instead of %d", m.ID, m.Address, m.ID)
 	if conf.TLS.Enabled() { // The address then accepts only servers, so a command needs the client address too.

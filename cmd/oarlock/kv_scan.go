@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/keyspace"
+	"github.com/oarlock/oarlock/internal/text/shell"
 )
 
 // scanFlags are the flags of kv scan.
@@ -85,7 +86,7 @@ func (s *scanFlags) printKeys(ctx context.Context, k keyspace.Space, a []string,
 		return err
 	})
 	if err == nil && more {
-		fmt.Fprintf(stderr, "there are more keys: --after %s\n", quoteForShell(last))
+		fmt.Fprintf(stderr, "there are more keys: --after %s\n", shell.Word(last))
 	}
 	return err
 }
@@ -111,6 +112,3 @@ func unquoteKey(text string) (string, error) {
 	}
 	return key, err
 }
-
-// quoteForShell quotes an argument for a shell.
-func quoteForShell(word string) string { return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'" }

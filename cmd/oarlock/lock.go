@@ -13,6 +13,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/keyspace"
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/lock"
+	"github.com/oarlock/oarlock/internal/text/shell"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
@@ -95,11 +96,11 @@ func (f *lockFlags) runLocked(ctx context.Context, c *client.Client, a []string)
 		return withCode(status, errReported)
 	}
 	if errors.Is(err, lock.ErrBusy) {
-		get := "get"
+		getArgs := "get"
 		if f.shards != "" {
-			get = "--shards " + f.shards + " get"
+			getArgs = "--shards " + shell.Word(f.shards) + " get"
 		}
-		err = fmt.Errorf("%w; `oarlock kv %s %s` names its holder", err, get, lock.Prefix+a[0])
+		err = fmt.Errorf("%w; `oarlock kv %s %s` names its holder", err, getArgs, shell.Word(lock.Prefix+a[0]))
 	}
 	return withLockCode(err)
 }

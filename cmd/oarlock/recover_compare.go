@@ -8,7 +8,6 @@ import (
 	"maps"
 	"path/filepath"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -18,6 +17,7 @@ import (
 	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/node/offline"
+	"github.com/oarlock/oarlock/internal/text/shell"
 	"github.com/oarlock/oarlock/internal/text/units"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -121,7 +121,7 @@ func (f recoverFlags) compareShardSources(ctx context.Context, conf *config.Conf
 	if err != nil {
 		return err
 	}
-	command := fmt.Sprintf("oarlock recover %s --group %d", shellWord(conf.Path()), r.Old)
+	command := fmt.Sprintf("oarlock recover %s --group %d", shell.Word(conf.Path()), r.Old)
 	verdict, isNewer := f.judgeShardSources(admin.SourcesOf(r), location, ends[r.Old], command)
 	fmt.Fprintln(stderr, verdict)
 	if givesUpWrites := f.acceptLoss || f.empty || f.until != ""; isNewer && !givesUpWrites {
@@ -137,7 +137,7 @@ func (f recoverFlags) judgeShardSources(s admin.RecoverySources, location string
 	case s.BackedUp > max(s.Chosen.Index, s.Copy.Index, stored.Index):
 		name, end, flag = "the last reported backup or archive", fmt.Sprint("entry ", s.BackedUp), "--from-backup SOURCE"
 	case s.Chosen.Before(stored) && s.Copy.Before(stored):
-		name, end, flag = location, describeEnd(stored), "--from-backup "+shellWord(location)
+		name, end, flag = location, describeEnd(stored), "--from-backup "+shell.Word(location)
 	case s.Chosen.Before(s.Copy):
 		name, end, flag = fmt.Sprint("the copy on server ", s.CopyServer), describeEnd(s.Copy), fmt.Sprint("--use ", s.CopyServer)
 	case stored.Index != 0:
@@ -169,7 +169,7 @@ func (f recoverFlags) compareDirectories(ctx context.Context, path string, r *of
 		return "", err
 	}
 	var newer []raft.GroupID
-	older, source := 0, shellWord(location)
+	older := 0
 	for _, c := range r.Choices {
 		s := cmp.Or(c.Source, &offline.Stopped{})
 		own, stored := wire.Position{Term: s.LastTerm, Index: s.Last}, ends[c.Group]
@@ -190,15 +190,15 @@ func (f recoverFlags) compareDirectories(ctx context.Context, path string, r *of
 	case len(newer) == 0:
 		fmt.Fprintf(stderr, "%s is not newer than the selected logs\n", location)
 	case r.IsShard():
-		instead = fmt.Sprintf("to keep those writes, run instead:\n  oarlock recover CONFIG --group %d --from-backup %s\n", newer[0], source)
+		instead = fmt.Sprintf("to keep those writes, run instead:\n  oarlock recover CONFIG --group %d --from-backup %s\n", newer[0], shell.Word(location))
 	case older == 0:
-		instead = fmt.Sprintf("to keep those writes, restore that source instead:\n  %s\n", restoreAdvice(r, source, false))
+		instead = fmt.Sprintf("to keep those writes, restore that source instead:\n  %s\n", restoreAdvice(r, location, false))
 	default:
 		fmt.Fprintf(stderr, "the directories are newer for %d other groups\n", older)
 		for _, group := range newer {
 			if group != catalog.Group { // The catalog cannot be rolled back, and has no writes of the application.
 				fmt.Fprintf(stderr, "after you have restored the recovered file, and before clients start, run: "+
-					"oarlock rollback CONFIG %s --group %d --other-cluster\n", source, group)
+					"oarlock rollback CONFIG %s --group %d --other-cluster\n", shell.Word(location), group)
 			}
 		}
 	}
@@ -207,12 +207,4 @@ func (f recoverFlags) compareDirectories(ctx context.Context, path string, r *of
 		return "", errNewerSource
 	}
 	return instead, nil
-}
-
-// shellWord quotes a path for a suggested command, if that is necessary.
-func shellWord(path string) string {
-	if strings.ContainsAny(path, " \t\n'\"`$&;|<>()*?[]{}#~!\\") {
-		return quoteForShell(path)
-	}
-	return path
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/node/offline"
+	"github.com/oarlock/oarlock/internal/text/shell"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -124,7 +125,7 @@ func printRecovered(out io.Writer, r *offline.Recovery, info backup.Info, file s
 		fmt.Fprintf(out, "wrote a backup of server %d, up to entry %d, to %s\n", first.Source.Server, info.Last, file)
 	}
 	if r.IsShard() {
-		fmt.Fprintf(out, "give it to the shard in a running cluster: oarlock recover CONFIG --group N --from-backup %s\n", file)
+		fmt.Fprintf(out, "give it to the shard in a running cluster: oarlock recover CONFIG --group N --from-backup %s\n", shell.Word(file))
 		return
 	}
 	if groups := offline.StoredGroups(r.Stores); !r.IsSet() && len(withoutDefaultGroup(groups)) > 0 {

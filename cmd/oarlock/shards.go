@@ -13,6 +13,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/text/shell"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -189,7 +190,7 @@ func (g *adminCall) findSet(name string) (client.ShardSetInfo, error) {
 	}
 	at := slices.IndexFunc(sets, func(s client.ShardSetInfo) bool { return s.Name == name })
 	if at < 0 {
-		return client.ShardSetInfo{}, fmt.Errorf("%w: %q; `oarlock shards list %s` shows the sets", client.ErrNoShards, name, g.conf.Path())
+		return client.ShardSetInfo{}, fmt.Errorf("%w: %q; `oarlock shards list %s` shows the sets", client.ErrNoShards, name, shell.Word(g.conf.Path()))
 	}
 	return sets[at], nil
 }
@@ -222,7 +223,7 @@ func (g *adminCall) findShard(word string) (client.ShardInfo, error) {
 			return set.Shards[at], nil
 		}
 	}
-	return client.ShardInfo{}, fmt.Errorf("group %d is not a shard; `oarlock group list %s` shows the shards", number, g.conf.Path())
+	return client.ShardInfo{}, fmt.Errorf("group %d is not a shard; `oarlock group list %s` shows the shards", number, shell.Word(g.conf.Path()))
 }
 
 // findShardGroup is like findShard, but returns the shard's group, which must be active.

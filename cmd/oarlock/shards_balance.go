@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/text/shell"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -61,7 +62,7 @@ func (g *adminCall) noteLearner(id raft.ServerID) {
 	if err != nil {
 		fmt.Fprintf(stderr, "warning: cannot check whether server %d still votes: %v\n", id, err)
 	} else if m, _ := at.Membership.Member(id); !at.Membership.IsVoter(id, m.Store) {
-		fmt.Fprintf(stderr, "note: server %d does not vote; to make it a voter, run `oarlock member promote %s %d`\n", id, g.conf.Path(), id)
+		fmt.Fprintf(stderr, "note: server %d does not vote; to make it a voter, run `oarlock member promote %s %d`\n", id, shell.Word(g.conf.Path()), id)
 	}
 }
 
@@ -88,7 +89,7 @@ func newMemberDrain() *cobra.Command {
 		if note := g.cluster.ZoneNote(g.cluster.Observe(0, probeTimeout, true)); note != "" {
 			fmt.Fprintln(stderr, "note:", note)
 		}
-		return g.printOutcome(view, "server %d has no shards; remove it with `oarlock member remove %s %d`", id, g.conf.Path(), id)
+		return g.printOutcome(view, "server %d has no shards; remove it with `oarlock member remove %s %d`", id, shell.Word(g.conf.Path()), id)
 	})
 	c.Long = "Moves all shards away from a server, so that it can be removed. The server may be dead. If it is a voter, a\n" +
 		"learner takes its place; without one, it is demoted if three voters remain.\n\n" +
@@ -164,7 +165,7 @@ func (g *adminCall) printBalancePlan() error {
 	}
 	fmt.Fprintf(w, "replicas to move: %d; leaders to move: %d\n", replicas, leaders)
 	if paused {
-		fmt.Fprintf(w, "balancing is paused until `oarlock balance %s --resume`\n", g.conf.Path())
+		fmt.Fprintf(w, "balancing is paused until `oarlock balance %s --resume`\n", shell.Word(g.conf.Path()))
 	}
 	return w.Flush()
 }

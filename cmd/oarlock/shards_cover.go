@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/text/shell"
 )
 
 // refuseShardChange fails if --group names a shard or the catalog, because their membership is managed automatically.
@@ -15,7 +16,7 @@ func (g *adminCall) refuseShardChange() error {
 		return fmt.Errorf("group %d is the catalog, which has the members of group 1; leave out --group", g.group)
 	}
 	return fmt.Errorf("group %d is a shard, and the catalog would undo the change; use `oarlock group move %s %d FROM TO`",
-		g.group, g.conf.Path(), g.group)
+		g.group, shell.Word(g.conf.Path()), g.group)
 }
 
 // tally counts equal lines, and keeps the order in which they first appear.

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/text/shell"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -175,7 +176,7 @@ func (r *Record) RecoveryAdvice() string {
 		return fmt.Sprintf("it is being recovered; if that was interrupted, repeat `oarlock recover --group %d` or the rollback", r.Seed.From)
 	case r.IsMissing():
 		return fmt.Sprintf("its data has not been restored; run `oarlock recover --group %d` with --from-backup or --empty, "+
-			"or replace the whole set with `oarlock rollback FILE --shards %s`", r.ID, r.Set)
+			"or replace the whole set with `oarlock rollback FILE --shards %s`", r.ID, shell.Word(r.Set))
 	}
 	return ""
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/oarlock/oarlock/internal/node/certs"
 	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/system/errno"
+	"github.com/oarlock/oarlock/internal/text/shell"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
@@ -113,7 +114,7 @@ func (w *addressWatch) movedNotes() []string {
 	}
 	return []string{fmt.Sprintf("the server's address is %s, but the cluster has recorded %s; before another server moves, run "+
 		"`oarlock member address %s %d %s`, unless this is a copy of a running server",
-		self.Address, recorded.Address, w.spec.fileName(), self.ID, self.Address)}
+		self.Address, recorded.Address, shell.Word(w.spec.fileName()), self.ID, shell.Word(self.Address))}
 }
 
 // loopbackNotes reports a listener on a loopback address in a cluster that has servers on other machines.

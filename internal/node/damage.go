@@ -13,6 +13,7 @@ import (
 	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/system/errno"
 	"github.com/oarlock/oarlock/internal/system/progress"
+	"github.com/oarlock/oarlock/internal/text/shell"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -52,11 +53,9 @@ func (s *Server) openOrRepairStore(
 	case !errors.Is(damage, persistentlog.ErrDamaged):
 		return log, snapshots, damage
 	case !spec.Log.Repair && spec.Log.inDatabase():
-		return nil, nil, fmt.Errorf("%w. To replace the store and fetch its data from the other servers: set log.repair = true", damage)
+		return nil, nil, fmt.Errorf("%w. %s", damage, spec.repairAdvice())
 	case !spec.Log.Repair:
-		return nil, nil, s.rescueWithoutLog(ctx, o, fmt.Errorf(
-			"%w. %s. To replace the store and fetch its data from the other servers: oarlock repair %s %d",
-			damage, recoverAdvice, spec.fileName(), spec.Self.ID))
+		return nil, nil, s.rescueWithoutLog(ctx, o, fmt.Errorf("%w. %s. %s", damage, recoverAdvice, spec.repairAdvice()))
 	}
 	s.logger.Warn("the store is damaged; asking the leader whether it may be replaced", "error", damage)
 	var failed error
@@ -102,6 +101,15 @@ func (s *Server) openOrRepairStore(
 
 const recoverAdvice = "If no majority of the servers can start, keep all data directories: `oarlock recover DATA_DIR...` merges their intact parts"
 
+// repairAdvice says how to repair the store of a stopped server that lacks log.repair.
+func (s *Spec) repairAdvice() string {
+	const aim = "To replace the store and fetch its data from the other servers: "
+	if s.Log.inDatabase() {
+		return aim + "set log.repair = true"
+	}
+	return aim + fmt.Sprintf("oarlock repair %s %d", shell.Word(s.fileName()), s.Self.ID)
+}
+
 func hasOwnStorage(machine statemachine.StateMachine) bool {
 	_, durable := machine.(statemachine.Durable)
 	return durable
@@ -115,14 +123,14 @@ func (s *Spec) repairAtStart(ctx context.Context, machine statemachine.StateMach
 			"then call FormatJoining (oar_server_format_joining in C), and replace the member")
 	case hasOwnStorage(machine):
 		return fmt.Errorf("the state machine has storage of its own, which must be emptied together with the log: "+
-			"run `oarlock repair %s %d`, empty that storage, and start the server", s.fileName(), s.Self.ID)
+			"run `oarlock repair %s %d`, empty that storage, and start the server", shell.Word(s.fileName()), s.Self.ID)
 	}
 	ctx, cancel := progress.WithTimeout(ctx, repairTimeout)
 	defer cancel()
 	return s.replaceStore(ctx)
 }
 
-// startRepairTasks finishes a pending repair in the background. If repairs are on, it also watches for new damage.
+// startRepairTasks finishes a pending repair in the background, and watches for new damage.
 func (s *Server) startRepairTasks(ctx context.Context, log persistentlog.PersistentLog, machine statemachine.StateMachine) {
 	self := s.spec.Self
 	damaged, replacement, pending, err := self.Dir.PendingRepair()
@@ -139,11 +147,8 @@ func (s *Server) startRepairTasks(ctx context.Context, log persistentlog.Persist
 			}
 		})
 	}
-	if !s.spec.Log.Repair {
-		return
-	}
 	s.scrubber = startScrubber(log, s.firstIndexes, s.reportScrubDamage)
-	if !hasOwnStorage(machine) {
+	if s.spec.Log.Repair && !hasOwnStorage(machine) {
 		s.damaged = make(chan struct{})
 		s.tasks.Go(func() { s.watchDamage(ctx) })
 	}
@@ -203,6 +208,10 @@ const damageProblem = "the store is damaged; the server replaces it at its next 
 // reportScrubDamage handles damage in an old entry, which has not stopped the server. A nil error means that the log no
 // longer has the damaged entry.
 func (s *Server) reportScrubDamage(damage error) {
+	if !s.spec.Log.Repair {
+		s.reportUnrepairedDamage(damage)
+		return
+	}
 	if damage != nil {
 		s.recordDamage(damage)
 		s.SetProblem("damage", fmt.Errorf("%s: %w", damageProblem, damage))
@@ -219,6 +228,15 @@ func (s *Server) reportScrubDamage(damage error) {
 	}
 	s.SetProblem("damage", err)
 	s.logger.Warn("the damaged entries were compacted, so the store needs no repair; check the disk", "data", string(s.spec.Self.Dir))
+}
+
+// reportUnrepairedDamage is reportScrubDamage for a server without log.repair. It leaves the store alone.
+func (s *Server) reportUnrepairedDamage(damage error) {
+	if damage != nil {
+		damage = fmt.Errorf("an old entry of the log is unreadable: %w. Check the disk, and stop the server while the others have a "+
+			"majority. %s", damage, s.spec.repairAdvice())
+	}
+	s.SetProblem("damage", damage)
 }
 
 // firstIndexes returns a number that changes when any group compacts its log.

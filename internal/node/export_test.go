@@ -5,10 +5,10 @@ import "context"
 // DamageCheckInterval is exported for tests.
 const DamageCheckInterval = damageCheckInterval
 
-// Scrubbed reports whether the node's current server has read its whole log without finding damage, or has no scrubber.
+// Scrubbed reports whether the node's current server has read its whole log without finding damage.
 func (n *Node) Scrubbed() bool {
 	s := n.current.Load().opened.scrubber
-	return s == nil || s.cleanPasses.Load() > 0
+	return s != nil && s.cleanPasses.Load() > 0
 }
 
 // CanBeSpared reports whether the node would stop its server for a repair now.

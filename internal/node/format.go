@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 
 	"github.com/oarlock/oarlock/internal/node/datadir"
+	"github.com/oarlock/oarlock/internal/text/shell"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -75,7 +76,7 @@ func (s *Spec) noLog(format string, args ...any) error {
 	files, filesErr := dir.HasFiles(datadir.LogName)
 	if identity, err := dir.HasStore(); err == nil && filesErr == nil && files && !identity {
 		return s.invalidDir("%s is missing, but the log has other files: keep the directory, and replace the disk as if it were "+
-			"lost; if no other server has the data, run `oarlock recover %s`", dir.IdentityFile(), dir)
+			"lost; if no other server has the data, run `oarlock recover %s`", dir.IdentityFile(), shell.Word(dir))
 	}
 	return s.invalidDir(format, args...)
 }

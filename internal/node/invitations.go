@@ -8,6 +8,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/appname"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/text/shell"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -141,5 +142,5 @@ func (n *Node) checkInvitedStore(ctx context.Context, s *Server, spec *Spec, inv
 
 // addAdvice returns the command that admits this server while it waits.
 func (s *Spec) addAdvice() string {
-	return fmt.Sprintf("`oarlock member add %d@%s`", s.Self.ID, s.Self.Address)
+	return fmt.Sprintf("`oarlock member add %d@%s`", s.Self.ID, shell.Word(s.Self.Address))
 }

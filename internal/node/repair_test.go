@@ -24,6 +24,7 @@ import (
 	"github.com/oarlock/oarlock/internal/launch"
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/node/datadir"
+	"github.com/oarlock/oarlock/internal/node/health"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
@@ -183,6 +184,22 @@ func TestDamagedServersRepairThemselves(t *testing.T) {
 			t.Logf("%d places, %d stores replaced, %d acknowledged writes kept, seed %d", places, repaired, r.written, seed)
 		})
 	}
+}
+
+func TestDamageIsReportedButNotRepairedWithoutTheSetting(t *testing.T) {
+	t.Parallel()
+	r := newRepairCluster(t)
+	r.c.Log.Repair = false
+	r.Stop(2)
+	r.open(2)
+	r.awaitHealthy(2, "a restart")
+	r.Nodes[2].InjectDamage(persistentlog.ErrDamaged)
+	require.Contains(t, strings.Join(r.Nodes[2].Problems(), "\n"), "oarlock repair")
+	_, recorded, err := r.dir(2).RecordedDamage()
+	require.NoError(t, err)
+	require.False(t, recorded)
+	r.Nodes[2].InjectDamage(nil)
+	require.Empty(t, r.Nodes[2].Problems())
 }
 
 func TestNothingIsMovedWithoutAMajorityOfOthers(t *testing.T) {
@@ -370,6 +387,7 @@ func TestServerThatHasLostDataDoesNotStandInForADamagedOne(t *testing.T) {
 	r.loseEndOfLog(2)
 	r.write(1)
 	require.False(t, r.Nodes[3].CanBeSpared())
+	require.Error(t, health.Confirm(testcluster.Context(t), r.Nodes[2].Server()), "a rolling restart must not count on it")
 
 	r.Nodes[3].InjectDamage(persistentlog.ErrDamaged)
 	r.Stop(3)

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/oarlock/oarlock/internal/store/storefile"
+	"github.com/oarlock/oarlock/internal/text/shell"
 )
 
 // deniedError is a permission error, together with the owner and the mode that have caused it.
@@ -46,9 +47,9 @@ func (d Dir) ExplainDenial(err error) error {
 	case !contains(dir, obstacle): // A parent may hold the files of other programs, so never advise changing all of it.
 		advice = fmt.Sprintf("create %s for that user, and let it enter the parent directories", dir)
 	case owner != self:
-		advice = fmt.Sprintf("run chown -R %d %s", self, dir)
+		advice = fmt.Sprintf("run chown -R %d %s", self, shell.Word(dir))
 	default:
-		advice = "run chmod -R u+rwX " + dir
+		advice = "run chmod -R u+rwX " + shell.Word(dir)
 	}
 	return &deniedError{err, fmt.Sprintf("%s has mode %#o and belongs to user %d, and this process runs as user %d: %s",
 		obstacle, info.Mode().Perm(), owner, self, advice)}

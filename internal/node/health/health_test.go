@@ -160,3 +160,22 @@ func TestRemovedServerIsReadyOnlyInItsOtherGroups(t *testing.T) {
 		require.NoError(t, health.Confirm(t.Context(), c.Server(removed)), "the server is still a member of group 2")
 	})
 }
+
+func TestNewStoreIsReadyOnlyOnceItVotes(t *testing.T) {
+	member := func(id raft.ServerID, store byte) raft.Member { return raft.Member{ID: id, Store: raft.StoreID{store}} }
+	before := []raft.Member{member(1, 1), member(2, 1), member(3, 1)}
+	after := []raft.Member{member(1, 1), member(2, 1), member(3, 2)}
+	for stage, c := range map[string]struct {
+		raft.Membership
+		waits bool
+	}{
+		"before the change": {raft.Membership{Voters: before}, true},
+		"catching up":       {raft.Membership{Voters: before, WantedVoters: after}, true},
+		"joint":             {raft.Membership{Voters: after, Outgoing: before, WantedVoters: after}, true},
+		"settled":           {raft.Membership{Voters: after}, false},
+		"as a learner":      {raft.Membership{Voters: after[:2], Learners: after[2:]}, false},
+	} {
+		require.Equal(t, c.waits, health.AwaitsVote(c.Membership, 3, raft.StoreID{2}), stage)
+		require.False(t, health.AwaitsVote(c.Membership, 1, raft.StoreID{1}), "another voter stays ready: %s", stage)
+	}
+}

@@ -127,7 +127,7 @@ func (p *Probe) checkMany(ctx context.Context, s *server.Server) error {
 	if !slices.ContainsFunc(st.Groups, func(g server.GroupStatus) bool { return g.Group == raft.DefaultGroup }) {
 		return nil
 	}
-	if err := barrierUnlessRemoved(ctx, s, raft.DefaultGroup); !errors.Is(err, errRemoved) {
+	if err := confirmGroup(ctx, s, st.Identity.Store, raft.DefaultGroup); !errors.Is(err, errRemoved) {
 		return err
 	}
 	return nil

@@ -191,7 +191,8 @@ var errShuttingDown = errors.New("the server is shutting down")
 
 // Confirm returns nil once the server has applied, in all groups, everything that the cluster had acknowledged before
 // the call. Unlike WaitReady, it gets each commit index from the leader, so it also detects a server that was cut off
-// and cannot tell that it is behind. It fails at once if a group is not open or has no leader.
+// and cannot tell that it is behind. It fails at once if a group is not open or has no leader. It also
+// fails while a group cannot count on the server's vote, because a rolling restart would then stop one server too many.
 //
 // Confirm ignores a group that the server was removed from, unless the server is in no other group. It ignores shards.
 func Confirm(ctx context.Context, s *server.Server) error {
@@ -205,7 +206,7 @@ func Confirm(ctx context.Context, s *server.Server) error {
 	var removal error
 	member := false
 	for _, g := range st.Groups {
-		switch err := barrierUnlessRemoved(ctx, s, g.Group); {
+		switch err := confirmGroup(ctx, s, st.Identity.Store, g.Group); {
 		case err == nil:
 			member = true
 		case errors.Is(err, errRemoved):
@@ -218,6 +219,35 @@ func Confirm(ctx context.Context, s *server.Server) error {
 		return nil
 	}
 	return removal
+}
+
+// confirmGroup is Confirm for one group.
+func confirmGroup(ctx context.Context, s *server.Server, store raft.StoreID, group raft.GroupID) error {
+	if err := barrierUnlessRemoved(ctx, s, group); err != nil {
+		return err
+	}
+	switch g, _ := s.GroupStatus(group); {
+	case g.Removed:
+		return errRemoved
+	case g.LostData:
+		return errors.New("this store has lost data, so it counts towards no majority")
+	case awaitsVote(g.Membership, g.ID, store):
+		return errors.New("this store does not vote yet: the change of the membership has not finished")
+	}
+	return nil
+}
+
+// awaitsVote reports whether a store has yet to get its place in a group. A joint membership is not enough, because it also
+// needs a majority of the previous voters.
+func awaitsVote(m raft.Membership, id raft.ServerID, store raft.StoreID) bool {
+	isIn := func(list []raft.Member) bool {
+		return slices.ContainsFunc(list, func(o raft.Member) bool { return o.ID == id && o.Store == store })
+	}
+	previous := m.Voters
+	if m.Joint() {
+		previous = m.Outgoing
+	}
+	return !isIn(previous) && !isIn(m.Learners)
 }
 
 // Barrier is like Server.Barrier, but also works on a witness, which only has to receive the committed entries.

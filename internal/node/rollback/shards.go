@@ -10,6 +10,7 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/text/shell"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -89,7 +90,7 @@ func (r *Rolling) createSet(ctx context.Context, set *catalog.Create, dryRun boo
 	if errors.Is(err, admin.ErrNeedsLevel2) {
 		return fmt.Errorf("%w: %w the shard set %q, which only the backup has, because %w, or stop the set's clients and run "+
 			"`oarlock shards create %s --kind %s --count %d --replicas %d`; then repeat the rollback",
-			backup.ErrMissing, ErrNoShardMatches, set.Name, err, set.Name, set.Kind, set.Count, set.Replicas)
+			backup.ErrMissing, ErrNoShardMatches, set.Name, err, shell.Word(set.Name), shell.Word(set.Kind), set.Count, set.Replicas)
 	}
 	return err
 }

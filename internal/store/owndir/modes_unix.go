@@ -7,6 +7,8 @@ import (
 	"io/fs"
 	"os"
 	"syscall"
+
+	"github.com/oarlock/oarlock/internal/text/shell"
 )
 
 const (
@@ -43,10 +45,10 @@ func MakePrivate(dir string) (changed bool, err error) {
 	switch owner := ownerOf(info); {
 	case info.Mode()&worldWrite != 0:
 		return false, newUnsafeDirError("%s has mode %#o: every user can write to it, and may have changed it "+
-			"(check that nobody changed its files, then run chmod -R go-rwx %s)", dir, info.Mode().Perm(), dir)
+			"(check that nobody changed its files, then run chmod -R go-rwx %s)", dir, info.Mode().Perm(), shell.Word(dir))
 	case owner != self && self != 0:
 		return false, newUnsafeDirError("%s has mode %#o and belongs to user %d, but this process runs as user %d: "+
-			"run it as user %d, or run chown -R %d %s", dir, info.Mode().Perm(), owner, self, owner, self, dir)
+			"run it as user %d, or run chown -R %d %s", dir, info.Mode().Perm(), owner, self, owner, self, shell.Word(dir))
 	}
 	// The walk makes each directory private before listing its contents, so no other user can add a file that the walk would miss.
 	err = fs.WalkDir(root.FS(), ".", func(path string, entry fs.DirEntry, err error) error {

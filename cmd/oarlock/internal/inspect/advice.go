@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/text/shell"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -65,7 +66,7 @@ func (c Cluster) ExplainSilentLearners(err error) error {
 		learns := slices.ContainsFunc(g.Membership.Membership.Learners, func(m raft.Member) bool { return m.ID == p.ID })
 		if learns && p.Silent >= c.ElectionTimeout(*leader) {
 			err = fmt.Errorf("%w; learner %d does not answer the leader: start it, or, if it is gone for good, run `oarlock member remove %s %[2]d`",
-				err, p.ID, c.Config.Path())
+				err, p.ID, shell.Word(c.Config.Path()))
 		}
 	}
 	return err

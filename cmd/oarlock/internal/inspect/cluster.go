@@ -16,6 +16,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/text/shell"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -35,9 +36,9 @@ type Cluster struct {
 // chosen reports whether the user has named that group.
 func (c Cluster) TargetArgs(group raft.GroupID, chosen bool) string {
 	if !chosen && group == raft.DefaultGroup {
-		return c.Config.Path()
+		return shell.Word(c.Config.Path())
 	}
-	return fmt.Sprintf("%s --group %d", c.Config.Path(), group)
+	return fmt.Sprintf("%s --group %d", shell.Word(c.Config.Path()), group)
 }
 
 // retryPause is the delay before a command repeats a request that has failed temporarily.

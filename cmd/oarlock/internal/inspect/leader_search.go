@@ -15,6 +15,7 @@ import (
 	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/system/dialer"
+	"github.com/oarlock/oarlock/internal/text/shell"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -213,7 +214,7 @@ func (o *LeaderSearch) explainNoLeader(c Cluster) error {
 		if format != "" {
 			text = append(text, fmt.Sprintf(format, args...))
 		}
-		text = append(text, fmt.Sprintf("`oarlock status %s` shows the state of each server", c.Config.Path()))
+		text = append(text, fmt.Sprintf("`oarlock status %s` shows the state of each server", shell.Word(c.Config.Path())))
 		return &noLeaderError{strings.Join(text, "; ")}
 	}
 	switch {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/node/health"
 	"github.com/oarlock/oarlock/internal/node/shardhost"
+	"github.com/oarlock/oarlock/internal/text/shell"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -90,11 +91,11 @@ func spreadVoters(zones []*zone, file string) (commands []string) {
 		})
 		if at >= 0 {
 			z := zones[at]
-			commands = append(commands, fmt.Sprintf("oarlock member promote %s %d", file, z.learners[0]))
+			commands = append(commands, fmt.Sprintf("oarlock member promote %s %d", shell.Word(file), z.learners[0]))
 			z.voters, z.learners = slices.Insert(z.voters, 0, z.learners[0]), z.learners[1:]
 		} else {
 			last := len(largest.voters) - 1
-			commands = append(commands, fmt.Sprintf("oarlock member demote %s %d", file, largest.voters[last]))
+			commands = append(commands, fmt.Sprintf("oarlock member demote %s %d", shell.Word(file), largest.voters[last]))
 			largest.voters, largest.learners = largest.voters[:last], nil
 		}
 	}

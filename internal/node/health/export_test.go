@@ -1,0 +1,4 @@
+package health
+
+// AwaitsVote is awaitsVote, for the tests.
+var AwaitsVote = awaitsVote
