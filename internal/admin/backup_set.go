@@ -154,7 +154,7 @@ func (d *setDownload) addOrOmit(ctx context.Context, group raft.GroupID) (err er
 	switch {
 	case err == nil || ctx.Err() != nil:
 		return err
-	case written:
+	case written || errors.Is(err, wire.ErrDenied): // A partial backup is no cure for a missing right.
 		return fmt.Errorf("group %d: %w", group, err)
 	case !d.options.Partial:
 		return fmt.Errorf("%w: group %d cannot be backed up: %w", backup.ErrMissing, group, err)

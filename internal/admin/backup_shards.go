@@ -10,6 +10,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -44,13 +45,22 @@ func (d *setDownload) downloadCatalog(ctx context.Context) (b *catalogBackup, er
 	}
 }
 
+// mayLackMajority reports whether a failure can mean that a group's servers are gone. The advice for that disaster would stop
+// a healthy cluster that has only refused the caller.
+func mayLackMajority(err error) bool {
+	refusals := []error{wire.ErrDenied, wire.ErrCluster, wire.ErrVersion, context.Canceled}
+	return !slices.ContainsFunc(refusals, func(refusal error) bool { return errors.Is(err, refusal) })
+}
+
 // beginShardedSet writes the set's head and the catalog. It returns the groups left to write: the given ones, then the
 // shards.
 func (d *setDownload) beginShardedSet(
 	ctx context.Context, to io.Writer, cluster raft.ClusterID, groups []raft.GroupID, accept func(backup.Info) error,
 ) (_ []raft.GroupID, err error) {
 	b, err := d.downloadCatalog(ctx)
-	if err != nil {
+	if err != nil && !mayLackMajority(err) {
+		return nil, fmt.Errorf("the catalog of shards: %w", err)
+	} else if err != nil {
 		return nil, fmt.Errorf("the catalog of shards: %w; even a partial backup needs the catalog: if its servers cannot return, "+
 			"stop the others and save their data with `oarlock recover DATA_DIR... --to FILE`; "+
 			"`oarlock backup --group ID` saves one group that has a leader", err)
