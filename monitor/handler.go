@@ -2,10 +2,12 @@ package monitor
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"math"
 	"net/http"
+	"reflect"
 	"slices"
 	"strconv"
 	"strings"
@@ -29,8 +31,8 @@ type Options struct {
 }
 
 // Handler serves a server's monitoring page, metrics, status and health checks. It is read-only and requires neither
-// TLS nor a password, so anyone who can reach it can see the cluster's addresses and errors. Until the server
-// stops, the handler records its events, and asks the other members for their state every few seconds.
+// TLS nor a password, so anyone who can reach it can see the cluster's addresses and errors, but no text of the application. Until
+// the server stops, the handler records its events, and asks the other members for their state every few seconds.
 //
 // For the server of a node, use NodeHandler.
 func Handler(s *server.Server, o Options) http.Handler { return newHandler(s, o, s.Err) }
@@ -139,7 +141,7 @@ func (h *handler) serveVerdict(w http.ResponseWriter, r *http.Request) {
 			view.Groups = append(view.Groups, all[i])
 		}
 	}
-	writeJSON(w, view)
+	h.censor().writeJSON(w, view)
 }
 
 // chosenGroup returns the group id in the URL parameter "brief", or 0. A brief response omits groups, but must include this one.
@@ -158,14 +160,14 @@ func (h *handler) serveSamples(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, fmt.Sprintf("%v; use /samples?group=ID, and optionally &after=TIME", err), http.StatusBadRequest)
 		return
 	}
-	writeJSON(w, h.samples.points(raft.GroupID(group), after))
+	h.censor().writeJSON(w, h.samples.points(raft.GroupID(group), after))
 }
 
 // serveLiveness fails only if the server has stopped, because only then does a restart of the process help. The
 // failure of one shard does not count, because a restart would interrupt all the others.
 func (h *handler) serveLiveness(w http.ResponseWriter, _ *http.Request) {
 	if err := h.stopErr(); err != nil {
-		http.Error(w, "stopped: "+err.Error(), http.StatusServiceUnavailable)
+		http.Error(w, "stopped: "+h.censor(err).message(err.Error()), http.StatusServiceUnavailable)
 		return
 	}
 	fmt.Fprintln(w, "ok")
@@ -179,7 +181,7 @@ func (h *handler) serveReadiness(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithTimeout(r.Context(), readyTimeout)
 	defer cancel()
 	if err := h.readiness.check(ctx); err != nil {
-		text := err.Error()
+		text := h.censor(err).message(err.Error())
 		if errors.Is(err, context.DeadlineExceeded) {
 			text = "the state machine is still catching up, or no leader answers"
 		}
@@ -190,10 +192,18 @@ func (h *handler) serveReadiness(w http.ResponseWriter, r *http.Request) {
 }
 
 func (h *handler) serveStatus(w http.ResponseWriter, r *http.Request) {
+	// Ask before and after, because a problem may begin or end meanwhile.
+	texts := h.server.InternalPlacement().PrivateTexts()
 	st, state := h.server.Status(), health.Catalog(h.server)
+	texts = append(texts, h.server.InternalPlacement().PrivateTexts()...)
+	causes := []error{st.Err}
+	for i := range st.Groups {
+		causes = append(causes, st.Groups[i].Fenced, st.Groups[i].NoSnapshot)
+	}
+	c := newCensor(texts, causes...)
 	problems := health.Problems(st)
 	if !r.URL.Query().Has("brief") {
-		writeJSON(w, struct {
+		c.writeJSON(w, struct {
 			server.Status
 			Problems []string
 		}{st, problems})
@@ -207,7 +217,7 @@ func (h *handler) serveStatus(w http.ResponseWriter, r *http.Request) {
 	if len(st.Groups) > health.GroupsListedMax {
 		totals, st.Groups = health.Summarize(&st, chosenGroup(r))
 	}
-	writeJSON(w, struct {
+	c.writeJSON(w, struct {
 		server.Status
 		Problems []string
 		Totals   any
@@ -217,10 +227,12 @@ func (h *handler) serveStatus(w http.ResponseWriter, r *http.Request) {
 	}{st, problems, totals, time.Now(), shards, backup})
 }
 
-func (h *handler) serveEvents(w http.ResponseWriter, _ *http.Request) { writeJSON(w, h.history.list()) }
+func (h *handler) serveEvents(w http.ResponseWriter, _ *http.Request) {
+	h.censor().writeJSON(w, h.history.list())
+}
 
-func writeJSON(w http.ResponseWriter, value any) {
-	text, err := JSON(value)
+func (c censor) writeJSON(w http.ResponseWriter, value any) {
+	text, err := json.Marshal(c.value(toJSONValue(reflect.ValueOf(value))))
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 		return

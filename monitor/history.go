@@ -1,6 +1,7 @@
 package monitor
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -53,6 +54,9 @@ func recordEvents(s *server.Server) *eventHistory {
 
 func newEventRecord(e server.Event, self raft.ServerID, at time.Time) eventRecord {
 	n := eventRecord{Time: at, Kind: e.Kind.String(), Group: e.Group, Term: e.Term, Index: e.Index, Server: e.Server}
+	if e.Err != nil && !errors.Is(e.Err, server.ErrClosed) {
+		e.Err = errors.New(newCensor(nil, e.Err).message(e.Err.Error()))
+	}
 	n.Sentence = describeEvent(e, self)
 	if e.Kind == server.EventRole {
 		n.Role = e.Role.String()

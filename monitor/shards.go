@@ -175,7 +175,7 @@ func (h *handler) serveShards(w http.ResponseWriter, r *http.Request) {
 	for i := range st.Groups {
 		m.local[st.Groups[i].Group] = &st.Groups[i]
 	}
-	writeJSON(w, m.draw(part))
+	h.censor().writeJSON(w, m.draw(part))
 }
 
 // mapper builds a shardMap from the catalog and from this server's replicas. It asks no other server.

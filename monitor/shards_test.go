@@ -237,7 +237,7 @@ func TestServerWithShardsStopsWithItsDefaultGroup(t *testing.T) {
 		case <-c.ctx.Done():
 			t.Fatal("the server is not done")
 		}
-		require.Contains(t, c.get(h, "/livez", http.StatusServiceUnavailable), "broken")
+		require.Contains(t, c.get(h, "/livez", http.StatusServiceUnavailable), "stopped: ")
 	})
 }
 

@@ -154,6 +154,26 @@ func (s *Server) SetProblem(name string, problem error) {
 	}
 }
 
+// PrivateTexts returns the parts of the server's problems, notes and failures that the application has written.
+func (p placement) PrivateTexts() []string {
+	causes := slices.Concat(p.s.shared.problems.causes(), p.s.shared.notes.causes())
+	for _, g := range p.s.sortedGroups() {
+		if err := g.stopCause(); err != nil {
+			causes = append(causes, err)
+		}
+	}
+	return panics.PrivateTexts(causes...)
+}
+
+func (t *problemSet) causes() (all []error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, p := range t.byName {
+		all = append(all, p.err)
+	}
+	return all
+}
+
 // peerHandler adapts a Server to the handler interfaces of its transport.
 type peerHandler struct{ *Server }
 

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server/internal/compare"
@@ -78,7 +79,7 @@ func (p *inspection) relist(list *problemSet, before, after []string) {
 	}
 	for i, text := range after {
 		if !list.hasMessage(text) && !slices.Contains(after[:i], text) {
-			p.r.emitEvent(Event{Kind: EventProblem, Err: errors.New(text)})
+			p.r.emitEvent(Event{Kind: EventProblem, Err: panics.Private(errors.New(text))})
 		}
 	}
 	p.relistUnlogged(list, before, after)
@@ -91,7 +92,7 @@ func (p *inspection) relistUnlogged(list *problemSet, before, after []string) {
 	group := p.r.group.ID
 	name := func(text string) string { return fmt.Sprintf("state machine %d: %s", group, text) }
 	for _, text := range after {
-		list.setForGroup(group, name(text), errors.New(text))
+		list.setForGroup(group, name(text), panics.Private(errors.New(text)))
 	}
 	for _, text := range before {
 		if !slices.Contains(after, text) {

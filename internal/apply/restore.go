@@ -380,7 +380,7 @@ func (a *Applier) restoreMachine(state io.Reader, rules wire.Rules, index raft.I
 		defer PinThread(a.durable)()
 		err = a.durable.RestoreDurable(state, uint64(index), records)
 	default:
-		err = a.machine.Restore(state)
+		err = panics.Private(a.machine.Restore(state))
 	}
 	if err != nil {
 		return err

@@ -1,0 +1,64 @@
+package monitor_test
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/bubble"
+	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/monitor"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/server/servertest"
+	"github.com/oarlock/oarlock/statemachine"
+	"github.com/oarlock/oarlock/statemachine/kv"
+	"github.com/oarlock/oarlock/transport/memnet"
+)
+
+const userData = "card-4111"
+
+// quotingMachine panics with a value at its first command.
+type quotingMachine struct {
+	statemachine.StateMachine
+	value any
+}
+
+func (m quotingMachine) Apply(statemachine.Entry) []byte { panic(m.value) }
+
+func TestNoRouteShowsATextOfTheApplication(t *testing.T) {
+	for _, value := range []any{userData, &statemachine.Broken{Err: errors.New("KeyError:\n" + userData)}} {
+		bubble.Test(t, func(t *testing.T) {
+			s := servertest.Start(t, servertest.Options{
+				Servers: 1, FailuresExpected: true, Machine: func(raft.ServerID) statemachine.StateMachine { return kv.New() },
+			}).Server(1)
+			h := monitor.Handler(s, monitor.Options{})
+			requireHidden := func(shown string) {
+				time.Sleep(10 * time.Second) // in virtual time
+				require.Contains(t, fmt.Sprint(s.Status()), userData)
+				for _, route := range []string{"/status", "/status?brief", "/events", "/verdict", "/metrics", "/readyz", "/livez"} {
+					_, body := sendRequest(h, http.MethodGet, route)
+					require.NotContains(t, body, userData, route)
+				}
+				_, body := sendRequest(h, http.MethodGet, "/status")
+				require.Contains(t, body, shown)
+			}
+			s.SetProblem("test", fmt.Errorf("no snapshot: %w; retrying", panics.Private(errors.New(userData))))
+			requireHidden("or the log shows; retrying")
+			s.SetProblem("test", errors.New("server 9 reports: panic: "+userData))
+			requireHidden("server 9 reports")
+			s.SetProblem("test", nil)
+
+			self := raft.Member{ID: 1, Address: memnet.Address(1)}
+			require.NoError(t, s.OpenGroup(server.GroupOptions{ID: 2, StateMachine: quotingMachine{kv.New(), value}, Founders: []raft.Member{self}}))
+			time.Sleep(10 * time.Second)
+			_, err := s.Propose(t.Context(), 2, []byte("command"))
+			require.ErrorContains(t, err, userData)
+			requireHidden("stopped: ")
+		})
+	}
+}
