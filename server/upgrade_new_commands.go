@@ -125,9 +125,12 @@ func hasCallerLeft(done Completion) bool {
 	return false
 }
 
-// hasOwnItems reports whether a sorted schema has every item that this server has reported.
+// hasOwnItems reports whether a sorted schema has every item of this server that a command may need.
 func (u *upgrades) hasOwnItems(schema []string) bool {
-	return !slices.ContainsFunc(u.own.under(u.newestRules()).Schema, func(item string) bool { return !hasItem(schema, item) })
+	rules := u.newestRules()
+	return !slices.ContainsFunc(u.own.under(rules).Schema, func(item string) bool {
+		return !hasItem(schema, item) && !isPremature(item, rules) && !wire.IsNameItem(item)
+	})
 }
 
 // nearActivation reports whether the leader expects to activate its program's schema without an operator or a restart. If so,

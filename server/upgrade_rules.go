@@ -99,12 +99,18 @@ func wantedRules(active wire.Rules, programs []memberProgram) (wantedVersion uin
 			wantedVersion = active.Version + 1
 		}
 		for _, item := range p.report.Schema {
-			if !hasItem(active.Schema, item) {
+			if !hasItem(active.Schema, item) && !isPremature(item, active) {
 				wantedItems = append(wantedItems, item)
 			}
 		}
 	}
 	return wantedVersion, wantedItems
+}
+
+// isPremature reports whether an item has no effect at the group's level. Nobody waits for it, so a member with the previous
+// release of oarlock is no obstacle.
+func isPremature(item string, active wire.Rules) bool {
+	return active.Level < wire.LevelStrict && slices.Contains(wire.DefaultAtomicItems, item)
 }
 
 // waitingChanges returns the items that a member has but that are not active, and the active items that a member lacks. The

@@ -350,7 +350,7 @@ def test_the_search_for_clocks_follows_rows() -> None:
             for _, row in self.rows.range(1, 2):
                 row.touch()
 
-    with pytest.warns(RuntimeWarning, match="Log.touch_all calls time"):
+    with pytest.raises(TypeError, match="Log.touch_all calls time"):
         oarlock.Replica(Log)
 
 
