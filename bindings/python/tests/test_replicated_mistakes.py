@@ -220,7 +220,7 @@ def test_a_fallback_in_a_command_is_refused_if_a_caller_can_omit_the_value(load,
 @pytest.mark.parametrize(
     ("statement", "differs"),
     [
-        ("self.extra = random.random()", True), ("now = random.random(); self.at = now; self.extra = now", True), ("self.at = random.random()", False),
+        ("now = random.random(); self.at = now; self.extra = now", True), ("self.at = random.random()", False),
         ("now = random.random(); self.at = now", False), ("object.__setattr__(self, 'at', random.random())", False),
     ],
 )  # fmt: skip
@@ -232,6 +232,15 @@ def test_the_constructor_of_an_argument_is_refused_if_servers_then_differ(load, 
     with client.connect() as proxy, warnings.catch_warnings(record=True):
         assert (proxy.step(slips) != proxy.step(slips)) == differs
     assert ["Slip.__post_init__" in text for text in texts] == [True] * differs
+
+
+def test_a_caller_refuses_an_attribute_that_each_server_would_draw_anew(load):
+    classes = "@dataclass\nclass Slip:\n    at: float = 0.0\n    def __post_init__(self): self.extra = random.random()"
+    module = load(desk(classes, result="vars(n[0])", parameter="n: list[Slip]"))
+    client, texts = serve(module)
+    assert ["Slip.__post_init__" in text for text in texts] == [True]
+    with client.connect() as proxy, pytest.raises(TypeError, match=r"would lose Slip\.extra"):
+        proxy.step([module.Slip()])
 
 
 def test_a_value_that_is_only_logged_is_not_refused(load):
