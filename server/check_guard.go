@@ -34,7 +34,7 @@ type stopCause struct {
 }
 
 // standing is what the leader must know of a member before it activates anything.
-type standing struct{ isUncompared, isStopped bool }
+type standing struct{ isUncompared, isStopped, doubtsPanic bool }
 
 func (g *releaseGuard) load(*raft.State) error {
 	r := g.r
@@ -133,7 +133,11 @@ func (g *releaseGuard) setStopped(cause stopCause) {
 
 func (g *releaseGuard) currentStanding() standing {
 	r := g.r
-	return standing{isUncompared: r.inspection.isLayer && r.replay.awaitsVerdict(), isStopped: g.cause() != stopCause{}}
+	return standing{
+		isUncompared: r.inspection.isLayer && r.replay.awaitsVerdict(),
+		isStopped:    g.cause() != stopCause{},
+		doubtsPanic:  r.replay.panics.isInDoubt(),
+	}
 }
 
 // mustHold reports whether callers must wait for the comparison of the replay. The replica's own work may take any time, but a

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -33,6 +34,8 @@ type peerReplay struct {
 
 	// checkBegan outlasts the list of recent checks. Each further request would extend the wait of all replicas, without an end.
 	checkBegan bool
+
+	othersUntil time.Duration // how long member wait waits for the check of checkOthers; zero if it does not
 }
 
 type peerStage uint8
@@ -60,6 +63,11 @@ func (p *peerReplay) begin(restored raft.Index) {
 
 func (p *peerReplay) turn(now time.Duration) {
 	r := p.r
+	if p.othersUntil != 0 && len(r.hashes.running) > 0 {
+		p.othersUntil = now + r.checks.usualDuration()
+	} else if now >= p.othersUntil {
+		p.othersUntil = 0
+	}
 	switch {
 	case !p.isPending():
 	case r.replay.stopsReplica(), r.replay.rejectsProgram() && !p.isProven:
@@ -87,7 +95,7 @@ func (p *peerReplay) hasCaughtUp() bool {
 
 func (p *peerReplay) deadline() time.Duration {
 	if p.stage != peersAwaited {
-		return raft.Never
+		return cmp.Or(p.othersUntil, raft.Never)
 	}
 	return p.askAt
 }
@@ -101,10 +109,22 @@ func (p *peerReplay) finishObserving(now time.Duration, o apply.Observation) {
 	case p.stage != peersObserving:
 	case p.last <= r.replay.agreed && !knowsOfDifference:
 		p.end(peersNotNeeded)
+		p.checkOthers(now)
 	case r.checkLeader.isAlone():
 		p.end(peersMissing)
 	default:
 		p.await(max(now, r.checks.beginAt()))
+	}
+}
+
+// checkOthers asks for a check although this replica has nothing to confirm. A peer that got the build earlier may differ by
+// now, and a quick rollout would end before the next automatic check. No caller waits for it.
+func (p *peerReplay) checkOthers(now time.Duration) {
+	r := p.r
+	hasFewGroups := r.checks.cycle() == 0
+	if r.inspection.isLayer && hasFewGroups && !r.checkLeader.isAlone() {
+		p.othersUntil = now + r.checks.usualDuration()
+		r.checks.askForCheckNow()
 	}
 }
 
@@ -139,6 +159,7 @@ func (p *peerReplay) ask(now time.Duration) {
 // another may have diverged for its own reasons.
 func (p *peerReplay) conclude(check *wire.CheckRequest, own *wire.CheckReport, voters []raft.Member) {
 	r := p.r
+	p.othersUntil = 0
 	if !r.replay.enabled || own.Predecessor == 0 || r.replay.stopsReplica() {
 		return
 	}

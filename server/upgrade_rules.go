@@ -204,6 +204,9 @@ func replayBlockers(active, next wire.Rules, programs []memberProgram) (blockers
 				"previous program and run `oarlock snapshot` before this release, or accept the state with `oarlock verify --dismiss`"
 		case p.report.Stopped:
 			reason = "its state differs from the previous program's: start the previous program, and see `oarlock status`"
+		case p.report.DoubtsPanic:
+			reason = "its program has hit a bug in an entry that the previous program may have completed: start the previous program, " +
+				"or accept the state with `oarlock verify --dismiss`"
 		case p.report.Uncompared:
 			reason = obstacleTexts[obstacleComparing]
 		default:

@@ -39,6 +39,10 @@ type ledgerRollout struct {
 }
 
 func startLedger(t *testing.T, random *rand.Rand, servers int, next ledgerRelease) *ledgerRollout {
+	return startLedgerFrom(t, random, servers, firstLedger, next)
+}
+
+func startLedgerFrom(t *testing.T, random *rand.Rand, servers int, first, next ledgerRelease) *ledgerRollout {
 	t.Log("the release:", next.name)
 	o := &ledgerRollout{t: t, random: random, next: next, isNew: map[raft.ServerID]bool{}, sent: map[int]booking{}}
 	o.Cluster = servertest.Start(t, servertest.Options{
@@ -47,7 +51,7 @@ func startLedger(t *testing.T, random *rand.Rand, servers int, next ledgerReleas
 			if o.isNew[id] {
 				return buildOf(o.next.new(), 2, 0)
 			}
-			return buildOf(firstLedger.new(), 1, 0)
+			return buildOf(first.new(), 1, 0)
 		},
 	})
 	time.Sleep(checkTime) // A restart during the bootstrap would leave the group without a schema.
@@ -416,6 +420,57 @@ func TestANewProgramServesIfNoPeerAnswers(t *testing.T) {
 		o.start(2, true)
 		require.True(t, o.serves(2))
 		o.mustPay(true)
+	})
+}
+
+// awaitComparison waits as `oarlock member wait` does.
+func (o *ledgerRollout) awaitComparison(id raft.ServerID) {
+	for began := time.Now(); ; time.Sleep(time.Millisecond) {
+		if st := o.Server(id).Status().Groups[0]; st.Leader != 0 && !st.Checks.ReplayPending {
+			return
+		}
+		require.Less(o.t, time.Since(began), checkTime, "server %d keeps comparing", id)
+	}
+}
+
+func TestAQuickRolloutWithCleanStopsEndsAtTheServerAfterTheFirstDifference(t *testing.T) {
+	withLedger(t, 3, faultyLedgers[0], func(t *testing.T, o *ledgerRollout) {
+		o.mustPay(false)
+		time.Sleep(time.Second)
+		o.restart(1, false, true)
+		o.awaitComparison(1)
+		_, err := o.pay(true)
+		require.NoError(t, err)
+		require.NoError(t, o.Settle(t.Context()))
+		o.restart(2, false, true) // Its snapshot leaves it nothing to replay.
+		o.awaitComparison(2)
+		require.Contains(t, o.problems(), "start the previous program")
+		time.Sleep(time.Second)
+		o.requireNoWrongAnswer(true, true)
+		o.goBack()
+	})
+}
+
+// hashless is a machine whose state cannot be hashed.
+type hashless struct{ layer }
+
+func (hashless) StateHash() uint64 { panic("the state has a value without a hash") }
+
+func TestAReleaseThatRepairsAFailingHashServes(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		type counter struct{ Count int }
+		m := oarlock.NewModel(&counter{}, func(c *counter, _ oarlock.Entry, _ booking) (booked, error) {
+			c.Count++
+			return booked{}, nil
+		})
+		first := ledgerRelease{"hashless", func() statemachine.StateMachine { return hashless{m.New().(layer)} }}
+		o := startLedgerFrom(t, rand.New(rand.NewPCG(1, 1)), 3, first, ledgerRelease{"a repair", m.New})
+		_, err := o.pay(false)
+		require.NoError(t, err)
+		time.Sleep(time.Second)
+		o.restart(1, true, true)
+		time.Sleep(checkTime)
+		require.False(t, o.isStopped(1), o.problems())
 	})
 }
 

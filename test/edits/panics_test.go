@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
@@ -123,6 +124,40 @@ func (o *tableRollout) runFaultyRelease() {
 	}
 	o.restartAll(panicsAtInvalidOrders, o.oneIn(2))
 	o.requireOnlyAcknowledged()
+}
+
+func TestAReleaseInDoubtAboutAPanicActivatesNothingUntilADismissal(t *testing.T) {
+	m := oarlock.NewModel(newLedger[stamp](), func(l *ledger[stamp], e oarlock.Entry, b booking) (booked, error) {
+		if b.HasFee {
+			b.Amount /= len(l.Fees)
+		}
+		return bookFirst(l, e, b)
+	}).Atomic().Version(2, nil, nil)
+	for _, servers := range []int{1, 3} {
+		bubble.Test(t, func(t *testing.T) {
+			first := oarlock.NewModel(newLedger[stamp](), bookFirst).Atomic()
+			o := startLedgerFrom(t, rand.New(rand.NewPCG(1, 1)), servers, ledgerRelease{"atomic", first.New}, ledgerRelease{"a panic", m.New})
+			o.mustPay(false)
+			time.Sleep(checkTime)
+			o.mustPay(true)
+			require.NoError(t, o.Settle(t.Context()))
+			for _, id := range o.IDs() {
+				o.stop(id, true)
+			}
+			for _, id := range o.IDs() {
+				o.start(id, true)
+			}
+			time.Sleep(checkTime)
+			require.Contains(t, o.problems(), "the previous program may have completed that entry")
+			status := o.upgrade(client.UpgradeShow)
+			require.Equal(t, uint64(1), status.Version, "the previous program can no longer execute the payment")
+			require.Contains(t, fmt.Sprint(status.Blockers), "start the previous program")
+
+			o.check(client.CheckDismiss)
+			time.Sleep(checkTime)
+			require.Equal(t, uint64(2), o.upgrade(client.UpgradeShow).Version)
+		})
+	}
 }
 
 func TestAReleaseThatPanicsAtAnAcknowledgedCommandErasesNothing(t *testing.T) {

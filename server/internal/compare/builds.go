@@ -7,9 +7,10 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// hashOf returns the hashes of a report, in the form in which a replica stores its own.
+// hashOf returns the hashes of a report, in the form in which a replica stores its own. A hash that has failed is not
+// declared, so it proves nothing.
 func hashOf(r *wire.CheckReport) wire.CheckHash {
-	return wire.CheckHash{Build: r.Build, Declared: r.Declared, State: r.StateHash, Plain: r.PlainHash, Fields: r.Fields}
+	return wire.CheckHash{Build: r.Build, Declared: r.Declared && r.Hashed, State: r.StateHash, Plain: r.PlainHash, Fields: r.Fields}
 }
 
 // Proves reports whether two builds have states that no correct release explains (design/faulty-releases.md#proof). The first
