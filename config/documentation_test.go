@@ -77,7 +77,8 @@ func renderDocumentation() string {
 	b.WriteString(`# Settings
 
 A server takes these settings from its [settings file](../operate/running.md#the-settings-file), which is in TOML. The
-[other ways to start](starting.md) take the same keys from a program's options or from a configuration file.
+[other ways to start](starting.md) take the same keys from a program's options or from a configuration file. A file is
+UTF-8, or UTF-16 with a byte-order mark. It may have 1 MiB, and 20,000 keys and tables. A key with its tables may have 1,024 bytes.
 
 | Value | Notation |
 |---|---|

@@ -58,8 +58,8 @@ types() {
 }
 
 # These files need most of the processor time, so the short part leaves them out.
-slow_files='checks|collections|collections_interrupts|dropped_data|durable|host|levels|lifecycle|member_list|moving_in|mypy_plugin|pod|production|released_levels|settings_file|shards|shortcuts|state_text|stops|table_early_writes|table_releases|table_servers|table_transactions|web_workers'
-slow_files="/test_($slow_files|replicated_(activation|attrs|calls|clusters|edits|errors|generated|habits|inactive|loose|loose_edits|mistakes|objects|ordinary|plain|properties|pydantic|released|restores|types|widening)).py"
+slow_files='checks|collections|collections_interrupts|dropped_data|durable|faulty_logs|faulty_releases|host|levels|lifecycle|member_list|moving_in|mypy_plugin|pod|production|rebuilt_locals|released_levels|settings_file|shards|shortcuts|state_text|stops|table_early_writes|table_releases|table_servers|table_transactions|web_workers'
+slow_files="/test_($slow_files|replicated_(activation|attrs|calls|changing_queries|clusters|edits|errors|generated|habits|inactive|loose|loose_edits|mistakes|objects|ordinary|outside|plain|properties|pydantic|query_versions|released|restores|types|varying|widening)).py"
 # These test the wheel and the code in the documents.
 build_files='/test_(documents|project_readme|wheel).py'
 files() { (cd bindings/python && printf '%s\n' tests/test_*.py | grep -E "$@"); }
