@@ -193,7 +193,7 @@ func TestOldLeaderRejectsAMaskWithAFollowersNewFieldUntilItIsActive(t *testing.T
 		isUpgraded, calls := map[raft.ServerID]bool{}, newEcho[update[*pb.Card]]()
 		cluster := servertest.Start(t, servertest.Options{Machine: func(id raft.ServerID) statemachine.StateMachine {
 			if isUpgraded[id] {
-				return calls.model.New()
+				return newEcho[update[*pb.Card]]().model.New() // Each echo records what it has received.
 			}
 			return newEcho[update[*pb.NarrowCard]]().model.New()
 		}})

@@ -68,7 +68,7 @@ func TestCaughtUpServersReportOnlyTheLatestRollback(t *testing.T) {
 		for _, dropped := range []int{1, 0, 1} {
 			file, err := backup.NewReader(bytes.NewReader(backups[dropped].Bytes()))
 			require.NoError(t, err)
-			_, err = servers.Client().Rollback(t.Context(), file.Info(), file, client.RollbackOptions{})
+			_, err = servers.Client().Rollback(t.Context(), file.Info(), file, client.RollbackOptions{AcceptLoss: dropped > 0})
 			require.NoError(t, err)
 			answers := c.AskCaughtUp(raft.DefaultGroup, 2*time.Second)
 			require.Len(t, answers, 3)

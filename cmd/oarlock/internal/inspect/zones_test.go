@@ -18,7 +18,7 @@ import (
 
 func TestZoneNoteAppearsIfAZoneIsNeededAndItsCommandsEndThat(t *testing.T) {
 	t.Parallel()
-	random, command := rand.New(rand.NewPCG(testcluster.Seed(t), 0)), regexp.MustCompile(`(promote|demote) +(\d+)`)
+	random, command := rand.New(rand.NewPCG(testcluster.Seed(t), 0)), regexp.MustCompile(`(promote|demote) \S+ (\d+)`)
 	for range 500 {
 		zones, votes := []int{0, 1, 2}, make(map[int]bool)
 		for range random.IntN(7) {
