@@ -146,7 +146,8 @@ func (s bankServer) state() string {
 
 // rollBack rolls the group back to the backup beside the store, and returns the state.
 func (s bankServer) rollBack(dir string) string {
-	require.NoError(s.t, s.Rollback(s.ctx, filepath.Join(dir, "history.backup"), oarlock.RollbackOptions{Scratch: s.t.TempDir()}))
+	options := oarlock.RollbackOptions{Scratch: s.t.TempDir(), AcceptLoss: true} // The program has dropped a field of that backup.
+	require.NoError(s.t, s.Rollback(s.ctx, filepath.Join(dir, "history.backup"), options))
 	return s.state()
 }
 

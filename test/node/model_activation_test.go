@@ -86,7 +86,7 @@ func TestMigrationWaitsForFieldsThatDoNotFitIntoAnEntry(t *testing.T) {
 	after := oarlock.NewModel(&richBook{}, func(s *richBook, _ oarlock.Entry, n int) (int, error) {
 		s.Count += n
 		return s.Count + len(s.Contacts), nil
-	}).Version(2, nil, nil).Version(3, func(s *richBook, _ oarlock.Entry) error {
+	}).NotAtomic().Version(2, nil, nil).Version(3, func(s *richBook, _ oarlock.Entry) error {
 		s.Count, s.Contacts = 0, make([]struct{ Home, Billing, Shipping, Office postal }, s.Count)
 		return nil
 	}, nil)

@@ -111,7 +111,7 @@ func work[Extra any](s *depot[Extra], e oarlock.Entry, c shift) (tallySheet, err
 	case "division in an index loop":
 		for _, key := range byLabel.Of(&s.Crates).All() {
 			s.Crates.Put(key, nil)
-			s.Moves /= s.Crates.Len() - s.Crates.Len()
+			s.Moves /= min(s.Crates.Len(), 0)
 		}
 	}
 	return tallySheet{Text: fmt.Sprint(s.Moves, maps.Collect(s.Crates.All()), slices.Collect(byLabel.Find(&s.Crates, "0")))}, nil
@@ -176,7 +176,7 @@ func TestCommandsThatFailInAnyWayEqualAReferenceWithoutThem(t *testing.T) {
 
 func divide(s *tally) {
 	s.Count++
-	s.Count /= s.Count - s.Count
+	s.Count /= min(s.Count, 0)
 }
 
 func TestOnlyARuntimeErrorOfAnAtomicModelAtLevel3IsSurvived(t *testing.T) {
