@@ -377,7 +377,7 @@ static void misuse_is_rejected(void) {
     WRONG(o.machine = &vtable, OAR_ERR_ARGUMENT, "compares states using snapshots");
     vtable = tally, vtable.query = NULL;
     WRONG(o.machine = &vtable, OAR_ERR_ARGUMENT, "query");
-    vtable = tally, vtable.flags = 8;
+    vtable = tally, vtable.flags = 1u << 31;
     WRONG(o.machine = &vtable, OAR_ERR_FLAGS, "oar_state_machine.flags");
     machine_init(&m);
     server = start_single(&machine_plain, &m);
