@@ -14,7 +14,7 @@ from typing import Any, Optional, Union
 import pydantic
 import pytest
 from conftest import TIMEOUT, wait_until
-from one_replica import OneReplica, announce, holder, snapshot_of, start, upgraded
+from one_replica import OneReplica, announce, holder, is_schema_of, snapshot_of, start, upgraded
 
 import oarlock
 from oarlock.testing import Cluster, simulate_calls
@@ -285,7 +285,7 @@ def test_an_annotation_waits_until_it_fits_and_widens_after_a_later_misfit() -> 
         cluster.settle(TIMEOUT)
 
     def is_active() -> bool:
-        return replicas[-1]._schema.items == set(replicas[-1].schema())
+        return is_schema_of(replicas[-1]._schema.items, replicas[-1].schema())
 
     cluster = Cluster(lambda: oarlock.Replica(loose), 1)  # As a context, it would raise the error of the failed snapshots.
     cluster.start()
