@@ -39,7 +39,10 @@ func (o *rollout) backUp(next int) (restore func()) {
 		o.restoreElsewhere(file.Bytes(), next, saved.clone())
 		o.usedHistory = options.History
 		o.t.Log("the cluster rolls back to that backup")
-		_, err := o.cluster.Client().RollbackToEntry(o.ctx, bytes.NewReader(file.Bytes()), 0, client.RollbackOptions{AcceptLoss: p.removes})
+		// The history may contain an earlier rollback, with the data that was given up then.
+		consent := client.RollbackOptions{AcceptLoss: p.removes || options.History && o.hasAcceptedLoss}
+		o.hasAcceptedLoss = o.hasAcceptedLoss || p.removes
+		_, err := o.cluster.Client().RollbackToEntry(o.ctx, bytes.NewReader(file.Bytes()), 0, consent)
 		require.NoError(o.t, err)
 		time.Sleep(pause)
 		o.plain = saved

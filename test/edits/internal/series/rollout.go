@@ -39,6 +39,8 @@ type rollout struct {
 	// of a crash or a dropped field in the current release.
 	uncovered   map[raft.ServerID]bool
 	usedHistory bool // the current release has executed the entries of a backup
+
+	hasAcceptedLoss bool // a rollback has dropped a field
 }
 
 // Run rolls the series of a seed out on several clusters. The file from Source calls it with the compiled programs.

@@ -25,13 +25,13 @@ func newSeries(seed uint64, style Style) []*program {
 		level: pick[uint64](r, 1, 2, 2), container: pick(r, "map[int]", "map[int]", "[]", fmt.Sprintf("[%d]", rows)), number: "int",
 		style: style, lossy: seed%4 == 0, lowest: 1, versions: []version{{bodies: map[string][]step{}}},
 	}}
-	if e.lossy { // A new cluster would refuse the program.
-		e.level = 1
-	}
 	if style != InState {
 		e.container = "table"
 	}
 	e.release("first release")
+	if e.lossy { // A new cluster would refuse the program.
+		e.level = 1
+	}
 	e.newField(false)
 	e.newField(true)
 	e.newCommand()
