@@ -84,8 +84,10 @@ func (c *fieldCopy) measure(root reflect.Value) {
 
 // countElements returns the number of values in the maps and slices of v. Bytes do not count.
 func countElements(v reflect.Value) (count int) {
-	switch t := v.Type(); {
-	case isBytes(t) || !sharesMemory(t) || t.PkgPath() != "" && isOpaque(t):
+	t := v.Type()
+	encodesItself := t.PkgPath() != "" && isOpaque(t)
+	switch {
+	case isBytes(t), !sharesMemory(t), encodesItself:
 	case t.Kind() == reflect.Struct:
 		for i := range v.NumField() {
 			if t.Field(i).IsExported() {
