@@ -100,7 +100,7 @@ func TestLeaderTileShowsOnlyThePresentLeader(t *testing.T) {
 	for _, p := range dashboard.Panels {
 		require.Equal(t, p.Type == "stat", p.Targets[0].Instant, "%s: a tile with a range query also shows series that have ended", p.Title)
 		if p.Title == "Leader" {
-			query = strings.NewReplacer("$job", ".*", "$group", ".*").Replace(p.Targets[0].Expr)
+			query = strings.NewReplacer("$job", "a", "$namespace", "", "$group", ".*").Replace(p.Targets[0].Expr)
 		}
 	}
 	command, err := exec.LookPath("promtool")
@@ -128,6 +128,17 @@ func TestEveryAlertJudgesEachNamespaceByItself(t *testing.T) {
 	require.NotEmpty(t, groupings)
 	for _, grouping := range groupings {
 		require.Contains(t, grouping, "(job, namespace")
+	}
+}
+
+func TestDashboardShowsOneClusterAtATime(t *testing.T) {
+	dashboard, err := os.ReadFile("../deploy/grafana/oarlock.json")
+	require.NoError(t, err)
+	queries := regexp.MustCompile(`"expr": ".*`).FindAllString(string(dashboard), -1)
+	require.NotEmpty(t, queries)
+	for _, query := range queries {
+		require.Contains(t, query, `{job=\"$job\", namespace=\"$namespace\"`)
+		require.NotRegexp(t, `\b(by|on) \(job(\)|, [^n])`, query, "matches the series of another namespace")
 	}
 }
 
