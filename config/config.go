@@ -100,8 +100,7 @@ type Timing struct {
 	// JoinTimeout is how long a new voter may be unreachable before the membership change is aborted.
 	JoinTimeout time.Duration
 	// ClockDriftPPM is the maximum difference, in parts per million, between the rates of any two servers' clocks. Zero
-	// disables lease reads. To change it or ElectionTimeoutMin while leases are on, stop the server, and wait for the old
-	// ElectionTimeoutMin before you start it again.
+	// disables lease reads.
 	ClockDriftPPM uint32
 	// ReplaceAfter is how long a server may be silent before a spare takes its vote, and other servers take its shards. With
 	// zero, no server is replaced.

@@ -15,7 +15,8 @@ import (
 )
 
 // Records is an optional interface of a Snapshots store. It keeps small values that belong to one replica and are not
-// replicated, such as the name of the application. Without it, the server forgets these values at a restart.
+// replicated, such as the name of the application. Without it, the server forgets these values at a restart,
+// and does not help a leader to get a lease.
 //
 // A name has 1 to 64 lower-case letters, digits and underscores. All methods may be called from any goroutine.
 type Records interface {

@@ -37,8 +37,8 @@ type Config struct {
 	Priority uint8
 
 	// ClockDriftPPM, if it is not zero, allows leases (Node.Lease). It is the maximum difference between the rates of
-	// any two servers' monotonic clocks, in parts per million. Set it on all servers of a group. To change it or
-	// ElectionTimeoutMin, stop the server and wait for at least the old ElectionTimeoutMin before you start it again.
+	// any two servers' monotonic clocks, in parts per million. Set it on all servers of a group. If it or
+	// ElectionTimeoutMin can change at a restart, call Node.ResumePromise.
 	ClockDriftPPM uint32
 
 	// JoinTimeout is how long a new voter may be unreachable before the membership change is given up. It is also how

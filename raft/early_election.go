@@ -35,7 +35,7 @@ func (n *Node) PeerGone(now time.Duration, id ServerID, store StoreID) {
 	step := max(n.config.HeartbeatInterval/earlyStepsPerHeartbeat, n.delays.network, 1)
 	e.early = earlyCampaign{at: now, gap: step}
 	if n.hasActivePromise(now) {
-		e.early.at = e.promisedAt + n.config.ElectionTimeoutMin
+		e.early.at = n.promiseEnd()
 	}
 	for _, v := range n.membership().Voters {
 		if v.ID == id || n.isSelf(v) {

@@ -33,6 +33,8 @@ type electionState struct {
 	promisedAt     time.Duration
 	promised       bool
 	confirmedRound Round // confirmedRound is the latest round that the leader has reported as confirmed in this term.
+	// resumedPromiseEnd is set by ResumePromise, and promiseMax by LimitPromises.
+	resumedPromiseEnd, promiseMax time.Duration
 
 	leaderCommit         Index // leaderCommit is the highest commit index received from any leader.
 	executedAtTimerStart Index // executedAtTimerStart is the last executed entry when the election timer started.
@@ -112,7 +114,7 @@ func (n *Node) electionDueAt() time.Duration {
 		at = min(at, max(e.early.at, n.clock.now))
 	}
 	if n.hasActivePromise(at) {
-		return e.promisedAt + n.config.ElectionTimeoutMin
+		return n.promiseEnd()
 	}
 	return at
 }

@@ -70,12 +70,23 @@ func (n *Node) extendLease(round Round, basis time.Duration) {
 	n.leadership.leaseEnd = max(n.leadership.leaseEnd, basis+promise)
 }
 
+// ResumePromise reports the longest promise that the server may have made before this start. Call it before any other
+// input. Without it, the Node assumes that its Config has not changed.
+func (n *Node) ResumePromise(length time.Duration) {
+	if e := &n.election; e.promised && length > 0 {
+		e.resumedPromiseEnd = e.promisedAt + length
+	}
+}
+
+// LimitPromises reports the length that the server has stored for ResumePromise. The Node then announces no longer promise.
+func (n *Node) LimitPromises(length time.Duration) { n.election.promiseMax = length }
+
 // promiseDuration returns how long this server promises not to vote for another server, or zero if leases are off.
 func (n *Node) promiseDuration() time.Duration {
 	if n.config.ClockDriftPPM == 0 {
 		return 0
 	}
-	return n.config.ElectionTimeoutMin
+	return min(n.config.ElectionTimeoutMin, n.election.promiseMax)
 }
 
 // hasAlwaysBeenAlone reports whether this server has been the only member since the bootstrap. If so, it has never
@@ -85,7 +96,16 @@ func (n *Node) hasAlwaysBeenAlone() bool {
 }
 
 // hasActivePromise reports whether a promise to a leader still forbids this server to vote. A promise remains valid in
-// later terms. After a restart, the server assumes that it has just made one, because promises are not saved.
+// later terms. After a restart, the server assumes that it has just made one, because its time is not saved.
 func (n *Node) hasActivePromise(now time.Duration) bool {
-	return n.config.ClockDriftPPM != 0 && n.election.promised && now-n.election.promisedAt < n.config.ElectionTimeoutMin
+	return n.election.promised && now < n.promiseEnd()
+}
+
+// promiseEnd returns when the last promise ends. One from before the start counts even if leases are off now.
+func (n *Node) promiseEnd() time.Duration {
+	e := &n.election
+	if n.config.ClockDriftPPM == 0 {
+		return e.resumedPromiseEnd
+	}
+	return max(e.resumedPromiseEnd, e.promisedAt+n.config.ElectionTimeoutMin)
 }

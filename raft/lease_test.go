@@ -209,6 +209,43 @@ func TestFollowerReportsTheDurationOfItsPromise(t *testing.T) {
 	}
 }
 
+func TestPromiseFromBeforeTheStartOutlastsOtherSettings(t *testing.T) {
+	for _, change := range []func(*Config){enableLeases, nil} {
+		p := startScripted(t, 3, change, func(d *disk) { d.hardState = HardState{Term: 1} })
+		end := p.h.node.election.promisedAt + 5*time.Second
+		p.h.node.ResumePromise(5 * time.Second)
+		p.receive(2, Message{Type: MessageHeartbeatRequest, Term: 1, Round: 2, Confirmed: 1}) // A shorter promise does not replace it.
+		p.runTo(end - 10*time.Millisecond)
+		require.False(t, p.grantsVote(3, 2, false))
+		require.Empty(t, p.takeSentTo(2, MessagePreVoteRequest))
+		p.runTo(end)
+		require.True(t, p.grantsVote(3, 2, false))
+	}
+}
+
+func TestFollowerAnnouncesOnlyAStoredPromise(t *testing.T) {
+	p, _ := followerWithPromise(t, enableLeases)
+	for stored, want := range map[time.Duration]time.Duration{0: 0, time.Millisecond: time.Millisecond, time.Hour: 300 * time.Millisecond} {
+		p.takeSentTo(2, MessageHeartbeatResponse)
+		p.h.node.LimitPromises(stored)
+		p.receive(2, Message{Type: MessageHeartbeatRequest, Term: 1, Round: 3, Confirmed: 2})
+		p.runFor(2 * time.Millisecond)
+		require.Equal(t, want, p.takeSentTo(2, MessageHeartbeatResponse)[0].Promise)
+	}
+}
+
+// The delayed response comes from before a restart that has turned the follower's leases off.
+func TestDelayedResponseLendsItsPromiseToNoLaterRound(t *testing.T) {
+	p, _ := leaderWithLease(t, enableLeases)
+	l := &p.h.node.leadership
+	p.confirmRoundWithPromise(2, 0)
+	term := p.h.node.hardState.Term
+	p.receive(2, Message{Type: MessageHeartbeatResponse, Term: term, Round: l.round - 1, Promise: time.Second, LastTerm: term})
+	for _, member := range l.progress {
+		require.Zero(t, member.promise)
+	}
+}
+
 // A newer term makes a follower forget its leader (dissertation 3.3). The follower must still keep its promise, because
 // that leader still relies on it.
 func TestLeasePromiseSurvivesANewTerm(t *testing.T) {

@@ -103,6 +103,7 @@ func NewNode(c Config, s State, now time.Duration) (*Node, error) {
 	// Start the request numbers at the current time in nanoseconds. That exceeds every number that an earlier Node in this
 	// process has used, because each request takes longer than a nanosecond.
 	n.forwarded.requestNumber = uint64(max(now, 0))
+	n.election.promiseMax = Never
 	// Promises are not saved. Assume one, or this server could elect a leader while another still holds a lease.
 	n.election.promised, n.election.promisedAt = s.Hard.Term > 0 && !n.hasAlwaysBeenAlone(), now
 	if s.Hard.Lost {

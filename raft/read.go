@@ -194,7 +194,7 @@ func (n *Node) handleHeartbeatResponse(now time.Duration, m *Message) {
 	if n.detectLostLog(p, m) {
 		return
 	}
-	p.priority, p.promise = m.Priority, max(m.Promise, 0)
+	p.priority = m.Priority
 	n.measureMember(p, m)
 	if m.Round >= p.confirmedRound { // Ignore a delayed response, which may come from before a restart.
 		if m.Applied != p.applied {
@@ -202,6 +202,7 @@ func (n *Node) handleHeartbeatResponse(now time.Duration, m *Message) {
 		}
 		p.applied, p.diskFull = m.Applied, m.Full
 		p.kindMax = m.KindMax
+		p.promise = max(m.Promise, 0)
 	}
 	n.recordRoundResponse(p, m.Round)
 	reportsMatch := m.Match > 0 // A member reports zero unless its log ends in this term.

@@ -40,6 +40,7 @@ func (r *replica) listParts() []part {
 	return []part{
 		&r.quiet,         // stops the heartbeats of an idle group
 		&r.gate,          // keeps a shard from leading until the server has read the catalog
+		&r.promise,       // stores the length of the promises for leases
 		&r.inflight,      // the proposals that are in the log
 		&r.hang,          // reports a state machine that does not return
 		&r.trials,        // finds out whether a query hangs only on this server
@@ -89,6 +90,7 @@ func (r *replica) listParts() []part {
 type namedParts struct {
 	quiet         quietMode
 	gate          gateCheck
+	promise       storedPromise
 	inflight      inflightProposals
 	hang          hangWatch
 	trials        queryTrials

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
 )
 
 // lateReadIndexScenario tests reads on a follower. The follower receives no entries for a while, the response to its
@@ -199,10 +200,25 @@ func (p *lostPromiseScenario) intercept(from *host, m *raft.Message) bool {
 		w.countSituation(sawLeasePromiseLost)
 		p.cutLink(p.leader, p.follower)
 		p.follower.crash(w.plan.StepMax / 2)
+		p.follower.changesLeasesAt = p.follower.incarnation + 1
 		p.deliverAfterRestart(late)
 	})
 	w.after(w.plan.ElectionTimeoutMin, p.finish)
 	return true
+}
+
+// changeLeaseSettings shortens the election timeout or turns leases off, for one process run. It does so in every third
+// run, and at the restart in a lostPromiseScenario. The choice uses no random number, so that it changes no other one.
+func (h *host) changeLeaseSettings(o *server.GroupOptions) {
+	isChanged := h.incarnation%3 == 0 || h.incarnation == h.changesLeasesAt
+	if o.ClockDriftPPM == 0 || h.world.faultsEnded || !isChanged {
+		return
+	}
+	if (h.incarnation+h.number)%2 == 0 {
+		o.ClockDriftPPM = 0
+	} else {
+		o.ElectionTimeoutMin = max(3*o.HeartbeatInterval, o.ElectionTimeoutMin*3/4)
+	}
 }
 
 // deliverAfterRestart delivers the rival's request as soon as the follower is up, unless the scenario ends first.
