@@ -134,7 +134,7 @@ func (g *releaseGuard) setStopped(cause stopCause) {
 func (g *releaseGuard) currentStanding() standing {
 	r := g.r
 	return standing{
-		isUncompared: r.inspection.isLayer && r.replay.awaitsVerdict(),
+		isUncompared: r.inspection.isLayer && (r.replay.awaitsVerdict() || r.replay.heir.isAwaited()),
 		isStopped:    g.cause() != stopCause{},
 		doubtsPanic:  r.replay.panics.isInDoubt(),
 	}
@@ -143,7 +143,8 @@ func (g *releaseGuard) currentStanding() standing {
 // mustHold reports whether callers must wait for the comparison of the replay. The replica's own work may take any time, but a
 // missing leader or peer must not keep a correct release from serving.
 func (g *releaseGuard) mustHold(now time.Duration) bool {
-	if current := g.currentStanding(); !current.isUncompared || current.isStopped {
+	awaitsVerdict := g.r.inspection.isLayer && g.r.replay.awaitsVerdict()
+	if !awaitsVerdict || g.cause() != (stopCause{}) {
 		return false
 	}
 	if g.r.replay.peers.isProven {

@@ -25,6 +25,10 @@ func (c *replayChecks) acceptedBuild() uint64 {
 // beside something else that this build stores.
 func (c *replayChecks) placeBuild() {
 	own, accepted, builds := c.r.checks.build, c.acceptedBuild(), c.record.Builds
+	ranLast := len(builds) > 0 && builds[len(builds)-1] == own && accepted == own
+	if !ranLast || !c.enabled {
+		c.record.Inherited = 0
+	}
 	if len(builds) == 0 { // 0.10.0 keeps no list.
 		for _, h := range c.record.Hashes {
 			if h.Build != own && h.Build != accepted && !slices.Contains(builds, h.Build) {

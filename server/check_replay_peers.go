@@ -1,7 +1,6 @@
 package server
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -34,8 +33,6 @@ type peerReplay struct {
 
 	// checkBegan outlasts the list of recent checks. Each further request would extend the wait of all replicas, without an end.
 	checkBegan bool
-
-	othersUntil time.Duration // how long member wait waits for the check of checkOthers; zero if it does not
 }
 
 type peerStage uint8
@@ -56,18 +53,15 @@ func (p *peerReplay) isPending() bool { return p.stage != peersNotNeeded && p.st
 // begin starts the comparison if an earlier build has written the record.
 func (p *peerReplay) begin(restored raft.Index) {
 	p.previous, p.last = p.r.replay.acceptedBuild(), p.r.tail.Next-1
+	p.confirmed = p.r.replay.record.Inherited
 	if p.r.replay.isEarlierBuild(p.previous) {
 		p.stage, p.confirmed = peersCatchingUp, restored
+		p.r.replay.heir.inherit(restored)
 	}
 }
 
 func (p *peerReplay) turn(now time.Duration) {
 	r := p.r
-	if p.othersUntil != 0 && len(r.hashes.running) > 0 {
-		p.othersUntil = now + r.checks.usualDuration()
-	} else if now >= p.othersUntil {
-		p.othersUntil = 0
-	}
 	switch {
 	case !p.isPending():
 	case r.replay.stopsReplica(), r.replay.rejectsProgram() && !p.isProven:
@@ -95,7 +89,7 @@ func (p *peerReplay) hasCaughtUp() bool {
 
 func (p *peerReplay) deadline() time.Duration {
 	if p.stage != peersAwaited {
-		return cmp.Or(p.othersUntil, raft.Never)
+		return raft.Never
 	}
 	return p.askAt
 }
@@ -109,22 +103,10 @@ func (p *peerReplay) finishObserving(now time.Duration, o apply.Observation) {
 	case p.stage != peersObserving:
 	case p.last <= r.replay.agreed && !knowsOfDifference:
 		p.end(peersNotNeeded)
-		p.checkOthers(now)
 	case r.checkLeader.isAlone():
 		p.end(peersMissing)
 	default:
 		p.await(max(now, r.checks.beginAt()))
-	}
-}
-
-// checkOthers asks for a check although this replica has nothing to confirm. A peer that got the build earlier may differ by
-// now, and a quick rollout would end before the next automatic check. No caller waits for it.
-func (p *peerReplay) checkOthers(now time.Duration) {
-	r := p.r
-	hasFewGroups := r.checks.cycle() == 0
-	if r.inspection.isLayer && hasFewGroups && !r.checkLeader.isAlone() {
-		p.othersUntil = now + r.checks.usualDuration()
-		r.checks.askForCheckNow()
 	}
 }
 
@@ -159,7 +141,6 @@ func (p *peerReplay) ask(now time.Duration) {
 // another may have diverged for its own reasons.
 func (p *peerReplay) conclude(check *wire.CheckRequest, own *wire.CheckReport, voters []raft.Member) {
 	r := p.r
-	p.othersUntil = 0
 	if !r.replay.enabled || own.Predecessor == 0 || r.replay.stopsReplica() {
 		return
 	}
@@ -171,8 +152,11 @@ func (p *peerReplay) conclude(check *wire.CheckRequest, own *wire.CheckReport, v
 	if v.OnlyEncoded {
 		r.guard.reportEncodedValues()
 	}
-	if peer := compare.RejectedBy(own, check.Reports); peer != 0 && !v.Proven && p.followsRejections() {
-		p.reject(wire.ReplayDifference{Last: check.Index, Proven: true, FoundBy: peer})
+	if peer := compare.RejectedBy(own, check.Reports); peer != nil && !v.Proven && p.followsRejection(peer) {
+		p.reject(wire.ReplayDifference{Last: check.Index, Proven: true, FoundBy: peer.Replica.Server})
+		return
+	}
+	if !v.Proven && r.replay.heir.conclude(check, own, voters) {
 		return
 	}
 	if v.Proven && p.stage != peersAwaited {
@@ -184,11 +168,12 @@ func (p *peerReplay) conclude(check *wire.CheckRequest, own *wire.CheckReport, v
 	}
 }
 
-// followsRejections reports whether a peer that has stopped with this build stops this replica too. That must not end the
-// service of a cluster that already runs the build everywhere.
-func (p *peerReplay) followsRejections() bool {
+// followsRejection reports whether a peer that has stopped with this build stops this replica too. That must not end the
+// service of a cluster that already runs the build everywhere, unless this replica has executed the entries in question.
+func (p *peerReplay) followsRejection(peer *wire.CheckReport) bool {
 	isStarting := !p.r.guard.hasServed
-	return (isStarting || p.hasPeer) && p.r.guard.acceptsProof()
+	sharesEntries := peer.IsHeir && peer.Confirmed >= p.confirmed
+	return (isStarting || p.hasPeer || sharesEntries) && p.r.guard.acceptsProof()
 }
 
 func (p *peerReplay) applyVerdict(v compare.BuildVerdict, check *wire.CheckRequest, voters []raft.Member) {
@@ -198,18 +183,22 @@ func (p *peerReplay) applyVerdict(v compare.BuildVerdict, check *wire.CheckReque
 	case v.HasPeer || !p.isProven: // Proof outlasts the peer, which may be the next to get this build.
 		p.differs, p.isProven = 0, false
 	}
-	awaited := slices.ContainsFunc(voters, func(m raft.Member) bool {
-		report := compare.ReportOf(check.Reports, compare.ReplicaOf(m))
-		return report == nil || report.Retry || report.HashDeferred
-	})
 	hasStoppedWaiting := p.stage == peersMissing
-	hasAllAnswers := p.stage == peersAwaited && !awaited // A voter that has yet to report its hash may still agree.
+	hasAllAnswers := p.stage == peersAwaited && !lacksHash(check, voters) // A voter that has yet to report its hash may still agree.
 	switch {
 	case v.Agrees:
 		p.end(peersNotNeeded)
 	case hasStoppedWaiting || hasAllAnswers:
 		p.decide()
 	}
+}
+
+// lacksHash reports whether a voter has not reported its hash in a check, but may do so in another.
+func lacksHash(check *wire.CheckRequest, voters []raft.Member) bool {
+	return slices.ContainsFunc(voters, func(m raft.Member) bool {
+		report := compare.ReportOf(check.Reports, compare.ReplicaOf(m))
+		return report == nil || report.Retry || report.HashDeferred
+	})
 }
 
 // decide ends a comparison in which no peer has agreed.

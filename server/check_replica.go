@@ -312,6 +312,7 @@ func (c *stateChecks) sendReportIfReady(now time.Duration, own *ownCheck) {
 	report.Dismissed, report.Replaced, report.Restore = f.Dismissed, f.Replaced, f.Restore
 	report.Quarantined, report.Released, report.ReplayFrom = f.Quarantine != 0, f.Released, f.ReplayFrom
 	report.Predecessor, report.Rejected = r.replay.predecessor(), r.guard.rejectedBuild()
+	report.Confirmed, report.IsHeir = r.replay.peers.confirmed, r.replay.heir.isHeir()
 	for _, p := range f.Pairs {
 		if p.Results.Through != 0 {
 			report.Results = append(report.Results, wire.CheckPair{A: p.A, B: p.B, Results: p.Results})

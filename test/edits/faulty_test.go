@@ -287,9 +287,12 @@ func (o *ledgerRollout) runFaulty() (outcome string) {
 	if isHeld {
 		o.upgrade(client.UpgradeHold)
 	}
-	if len(o.IDs()) == 1 || o.oneIn(5) {
+	switch {
+	case len(o.IDs()) == 1 || o.oneIn(5):
 		o.exposeAtOnce()
-	} else {
+	case o.oneIn(3):
+		o.exposeBeforeLastRestart()
+	default:
 		o.exposeInRollout()
 	}
 	require.NotContains(o.t, o.problems(), "state replace")
@@ -448,6 +451,42 @@ func TestAQuickRolloutWithCleanStopsEndsAtTheServerAfterTheFirstDifference(t *te
 		time.Sleep(time.Second)
 		o.requireNoWrongAnswer(true, true)
 		o.goBack()
+	})
+}
+
+// exposeBeforeLastRestart lets the changed command arrive just before the last server with the previous program stops cleanly.
+func (o *ledgerRollout) exposeBeforeLastRestart() {
+	ids := o.shuffled()
+	last := ids[len(ids)-1]
+	for _, id := range ids[:len(ids)-1] {
+		o.restart(id, o.oneIn(2), true)
+		o.awaitComparison(id)
+	}
+	time.Sleep(checkTime)
+	_, _ = o.pay(true) // Nothing can know yet that this result is wrong.
+	require.NoError(o.t, o.Settle(o.t.Context()))
+	o.stop(last, false)
+	if o.oneIn(2) { // A check without the last server finds no difference.
+		time.Sleep(checkTime)
+	}
+	o.start(last, true)
+	if o.oneIn(2) {
+		time.Sleep(time.Duration(o.random.IntN(5)) * time.Millisecond)
+		o.restart(last, o.oneIn(2), true)
+	}
+	o.awaitComparison(last)
+	time.Sleep(checkTime)
+	o.requireNoWrongAnswer(true, false)
+}
+
+func TestTheLastServerOfARolloutIsNotOutvotedByTheFaultyRelease(t *testing.T) {
+	withLedger(t, 3, faultyLedgers[0], func(t *testing.T, o *ledgerRollout) {
+		o.mustPay(false)
+		time.Sleep(time.Second)
+		o.exposeBeforeLastRestart()
+		require.False(t, o.isActivated())
+		require.NotContains(t, o.problems(), "state replace")
+		require.False(t, o.goBack(), "going back needs no repair")
 	})
 }
 

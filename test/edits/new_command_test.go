@@ -150,7 +150,7 @@ func TestANewCommandWaitsForAtMostThirtySeconds(t *testing.T) {
 		err := <-first
 		require.InDelta(t, 30, time.Since(began).Seconds(), 0.1)
 		require.ErrorIs(t, err, oarlock.ErrRejected)
-		require.Regexp(t, `"note".*waited 30s for the state check.*: server 3: [^;]*$`, err.Error())
+		require.Regexp(t, `"note".*waited 30s for the state check.*: server 3: [^;]*(; server 3: [^;]*)?$`, err.Error())
 		require.NoError(t, <-second)
 		require.Equal(t, map[int]bool{-2: true}, o.notes())
 	})

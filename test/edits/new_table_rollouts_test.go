@@ -102,9 +102,10 @@ func TestAMajorityThatLacksWritesDoesNotQuarantineTheRightState(t *testing.T) {
 		}
 		time.Sleep(checkTime)
 		for _, id := range o.IDs() {
-			require.Equal(t, id != 3, o.statusOf(id).Checks.Quarantined, "server %d", id)
+			require.True(t, o.statusOf(id).Checks.Quarantined, "server %d serves with the faulty program", id)
 		}
 		require.NotContains(t, o.problems(), "state replace")
+		require.NotContains(t, o.problems(), "differed from the majority")
 		o.goBack()
 		require.NotContains(t, o.problems(), "not active yet")
 	})

@@ -80,14 +80,66 @@ func WithPredecessor(own *wire.CheckReport, reports []wire.CheckReport) (v Build
 	return v
 }
 
-// RejectedBy returns a peer that has stopped because the build of own differs from its predecessor, or 0.
-func RejectedBy(own *wire.CheckReport, reports []wire.CheckReport) raft.ServerID {
+// RejectedBy returns a peer that has stopped because the build of own differs from its predecessor, or nil. It prefers the
+// latest heir.
+func RejectedBy(own *wire.CheckReport, reports []wire.CheckReport) (peer *wire.CheckReport) {
 	for i := range reports {
-		if other := &reports[i]; other.Replica != own.Replica && other.Rejected == own.Build {
-			return other.Replica.Server
+		other := &reports[i]
+		hasRejected := other.Replica != own.Replica && other.Rejected == own.Build
+		if hasRejected && (peer == nil || inherited(other) > inherited(peer)) {
+			peer = other
 		}
 	}
-	return 0
+	return peer
+}
+
+func inherited(r *wire.CheckReport) raft.Index {
+	if !r.IsHeir {
+		return 0
+	}
+	return r.Confirmed
+}
+
+// hasSameRelease reports whether a peer serves with the build of own, has replaced the same build, and has reported its hash.
+func hasSameRelease(own, peer *wire.CheckReport) bool {
+	isServing := peer.Rejected == 0 && !peer.Quarantined
+	hasSameBuilds := peer.Build == own.Build && peer.Predecessor == own.Predecessor
+	return isServing && hasSameBuilds && peer.Hashed
+}
+
+// LatestInherited returns the last entry whose state an heir with the release of own has from the predecessor, or 0.
+func LatestInherited(own *wire.CheckReport, reports []wire.CheckReport) (index raft.Index) {
+	for i := range reports {
+		if hasSameRelease(own, &reports[i]) {
+			index = max(index, inherited(&reports[i]))
+		}
+	}
+	return index
+}
+
+// DiffersFromHeir compares the latest heirs with the replicas that have executed the inherited entries with the new build. If
+// each side has one state and the two are proven to differ, it returns a server of the side that own is not on. Otherwise it
+// returns 0: a build whose replicas diverge from each other proves nothing.
+func DiffersFromHeir(own *wire.CheckReport, reports []wire.CheckReport) raft.ServerID {
+	index := LatestInherited(own, reports)
+	var ownSide, otherSide *wire.CheckReport
+	for i := range reports {
+		peer, side := &reports[i], &otherSide
+		if (peer.Confirmed < index) == (own.Confirmed < index) {
+			side = &ownSide
+		}
+		switch {
+		case !hasSameRelease(own, peer):
+		case *side == nil:
+			*side = peer
+		case !SameState(*side, peer):
+			return 0
+		}
+	}
+	if !hasSameRelease(own, own) || otherSide == nil || !Proves(hashOf(own), hashOf(otherSide)) {
+		return 0
+	}
+	return otherSide.Replica.Server
 }
 
 // IsConfirmed reports whether a peer that serves has the state of own. A peer with the build faulty may only be about to stop.
