@@ -326,6 +326,42 @@ def test_a_command_reaches_an_active_field_through_a_new_attribute():
     assert_runs_like_tally(Release)
 
 
+def test_a_command_reaches_a_part_of_an_active_field_through_a_new_attribute():
+    @oarlock.replicated(application="urns")
+    @dataclass
+    class Before:
+        urns: dict[str, list[int]] = field(default_factory=lambda: {"main": []})
+
+        @oarlock.command
+        def vote(self, n: int) -> int:
+            self.urns["main"].append(n)
+            return len(self.urns["main"])
+
+    @oarlock.replicated
+    @dataclass
+    class After(Before):
+        def __post_init__(self):
+            self.open = [self.urns["main"]]
+
+        @oarlock.after_restore
+        def link(self):
+            self.open = [self.urns["main"]]
+
+        @oarlock.command
+        def vote(self, n: int) -> int:
+            self.open[0].append(n)
+            return len(self.urns["main"])
+
+    items = oarlock.Replica(Before).schema()
+    old, new = (start(oarlock.Replica(kind), items, 3) for kind in (Before, After))
+    for index in range(1, 7):
+        if index == 4:
+            new = start(oarlock.Replica(After), items, 3, old)
+        entry = oarlock.Entry(index, 1, 0, call("vote", N=index))
+        assert new.apply(entry) == old.apply(entry)
+        assert new.state_hash() == old.state_hash()
+
+
 def test_below_level_3_a_command_sees_an_early_write():
     before, after = purse_classes(atomic=False)
     replica = start(oarlock.Replica(after), oarlock.Replica(before).schema(), 2)

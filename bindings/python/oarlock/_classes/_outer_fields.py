@@ -6,7 +6,8 @@ import collections
 import contextlib
 import copy
 import dataclasses
-from collections.abc import Callable
+import functools
+from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple, TypeVar
 
 from .._table import Table
@@ -59,38 +60,46 @@ class OuterFields:
     def _record(self, state: Any) -> None:
         """Also notices a restore, and what the program has assigned outside of commands."""
         own = attributes_of(state)
-        for name in self._names:
+        changed = [name for name in self._names if name not in self._given or own.get(name, _UNSET) is not self._given[name]]
+        if not changed:
+            return
+        active_values = [value for name, value in own.items() if name not in self._names]
+        active = functools.cache(lambda: {id(item) for item in self._walk(active_values, set())})
+        for name in changed:
             value = own.get(name, _UNSET)
-            if name not in self._given or value is not self._given[name]:
-                self._initial[name], self._given[name] = self._initial_of(value, own), value
+            self._initial[name], self._given[name] = self._initial_of(value, active), value
 
-    def _initial_of(self, value: Any, own: dict[str, Any]) -> _Initial:
+    def _initial_of(self, value: Any, active: Callable[[], set[int]]) -> _Initial:
+        """``active`` returns the ids of all objects in the active fields, which takes a walk of the state."""
         if value is _UNSET or isinstance(value, Table):  # An inactive table refuses every write.
             return _Initial(value, b"", False, {})
         fingerprint = self._fingerprint(value)
         if type(value) not in SCALARS and (fingerprint or _is_container(value)):
             # An open file or a __getattr__ can make a copy raise anything. The command must not fail, because other programs run it.
             with contextlib.suppress(Exception):
-                shared = self._shared_objects(value, {id(active) for name, active in own.items() if name not in self._names})
+                # Commands may write through a reference into an active field, so a copy must keep it.
+                shared = {id(item): item for item in self._walk([value], active()) if id(item) in active() or self._is_never_copied(item)}
                 return _Initial(copy.deepcopy(value, dict(shared)), fingerprint, True, shared)
         return _Initial(value, fingerprint, False, {})
 
-    def _shared_objects(self, value: Any, active: set[int]) -> dict[int, Any]:
-        """Finds the locks, the loggers, the tables, and the references to the outermost object or to the values of its
-        ``active`` fields. Commands may write through those."""
-        shared, seen, pending = {}, set(), [value]
+    def _is_never_copied(self, item: Any) -> bool:
+        """Finds the locks, the loggers, the tables, and the outermost object."""
+        return isinstance(item, (*RESOURCES, Table, self._root.cls))
+
+    def _walk(self, values: list[Any], ends: set[int]) -> Iterator[Any]:
+        """Yields the objects in ``values``, but does not look into those whose ids are in ``ends``."""
+        seen, pending = set(), list(values)
         while pending:
             item = pending.pop()
             if type(item) in SCALARS or isinstance(item, type) or id(item) in seen:
                 continue
             seen.add(id(item))
-            if id(item) in active or isinstance(item, (*RESOURCES, Table, self._root.cls)):
-                shared[id(item)] = item
+            yield item
+            if id(item) in ends or self._is_never_copied(item):
                 continue
             if isinstance(item, _CONTAINERS):
                 pending += item.values() if isinstance(item, dict) else item
             pending += [item.__self__] if callable(item) and hasattr(item, "__self__") else attributes_of(item).values()
-        return shared
 
     def _fingerprint(self, value: Any) -> bytes:
         return Writer(self._root, {}).fingerprint(value)
