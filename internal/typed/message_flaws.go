@@ -48,7 +48,7 @@ func extensionsOf(m protoreflect.Message) (numbers []protoreflect.FieldNumber) {
 func (e *encoder) noteUnknownNumber(n *node, number protoreflect.FieldNumber) {
 	if !n.dropsNumber(number) {
 		e.flaws = append(e.flaws, flaw{refusal: fmt.Sprintf("%s.%d is an unknown field or an extension, which the row would lose; "+
-			"add that field to the message, or declare its number with Model.Dropped", n.place(), number)})
+			"send the message itself in the command, or unmarshal it with DiscardUnknown", n.place(), number)})
 	}
 }
 
