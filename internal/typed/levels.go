@@ -126,15 +126,23 @@ func (s *State) reloadValue(n *node, v reflect.Value) error {
 // levelMark and one byte with the level precede the snapshot of a state that follows entries.
 const levelMark = "\xc1oarlock.level"
 
+// atomicBit is set in that byte if the commands were atomic. Such a state has no stored schema that could show it.
+const atomicBit = 0x80
+
 // markedSnapshot is a snapshot that records its level.
 type markedSnapshot struct {
 	statemachine.Snapshot
-	level uint64
+	level    uint64
+	isAtomic bool
 }
 
 // WriteTo implements statemachine.Snapshot.
 func (m markedSnapshot) WriteTo(w io.Writer) (int64, error) {
-	n, err := w.Write(append([]byte(levelMark), byte(m.level)))
+	last := byte(m.level)
+	if m.isAtomic {
+		last |= atomicBit
+	}
+	n, err := w.Write(append([]byte(levelMark), last))
 	if err != nil {
 		return int64(n), err
 	}
@@ -150,11 +158,16 @@ func (s *State) readLevel(in *bufio.Reader) (uint64, error) {
 	}
 	level := uint64(unannouncedLevelMin)
 	if rest, isMarked := bytes.CutPrefix(start, []byte(levelMark)); isMarked {
-		if len(rest) == 0 || rest[0] < level3 {
+		if len(rest) == 0 || rest[0]&^atomicBit < level3 {
 			return 0, errors.New("oarlock: the snapshot's level is damaged")
 		}
-		if level = uint64(rest[0]); level > LevelMax {
+		if level = uint64(rest[0] &^ atomicBit); level > LevelMax {
 			return 0, fmt.Errorf("oarlock: the snapshot has level %d of oarlock's rules; start a program with a newer release of oarlock", level)
+		}
+		if wasAtomic := rest[0]&atomicBit != 0; wasAtomic {
+			if err := s.codec.missingChoice("the snapshot's commands were atomic"); err != nil {
+				return 0, fmt.Errorf("oarlock: %w", err)
+			}
 		}
 		if _, err := in.Discard(len(start)); err != nil {
 			return 0, err

@@ -139,7 +139,7 @@ func TestLevelMarkKeepsItsFormat(t *testing.T) {
 	const fields = "\x81\xa1N\xc2"
 	require.Equal(t, fields, string(captured(t, s)))
 	s.FollowLevel(level3)
-	const marked = "\xc1oarlock.level\x03" + fields
+	const marked = "\xc1oarlock.level\x83" + fields
 	require.Equal(t, marked, string(captured(t, s)))
 
 	restore := func(snapshot string) error { return s.RestoreFrom(bytes.NewReader([]byte(snapshot))) }
@@ -152,6 +152,14 @@ func TestLevelMarkKeepsItsFormat(t *testing.T) {
 	require.EqualValues(t, level2, s.Level())
 	require.NoError(t, restore(marked))
 	require.EqualValues(t, level3, s.Level())
+
+	withSlice := newState(t, reflect.ValueOf(&struct {
+		N    bool
+		List []int
+	}{}), stringType)
+	require.ErrorContains(t, withSlice.RestoreFrom(bytes.NewReader([]byte(marked))), "NotAtomic", "a release ends the atomicity")
+	withSlice.FollowLevel(level3)
+	require.True(t, bytes.HasPrefix(captured(t, withSlice), []byte("\xc1oarlock.level\x03")))
 
 	require.NoError(t, s.SetSchema(level2, s.items))
 	require.NoError(t, restore(marked))

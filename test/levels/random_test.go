@@ -21,7 +21,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest"
 )
 
-const levelMark = "\xc1oarlock.level\x03"
+const levelMark = "\xc1oarlock.level"
 
 // memo has a private field that its encoding loses.
 type memo struct{ number, reads int }
