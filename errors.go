@@ -40,8 +40,8 @@ var (
 	ErrStoreRefused = health.ErrRefused
 	// ErrMemberExists reports that Run or Join found a member with this id but a different store. See Options.ReplaceDisk.
 	ErrMemberExists = node.ErrMemberExists
-	// ErrClusterExists reports that Create, or WaitReady after it, found the cluster already running, so this server has lost its disk or the
-	// disk is not mounted. See Options.ReplaceDisk.
+	// ErrClusterExists reports that a call would begin a cluster again. After Create, Restore or WaitReady, this server has lost its
+	// disk, or the disk is not mounted. See Options.ReplaceDisk.
 	ErrClusterExists = node.ErrClusterExists
 	// ErrRemoved reports that Join was called for a server that was removed from the cluster.
 	ErrRemoved = node.ErrRemoved

@@ -15,7 +15,8 @@ func ParseMembers(list string) ([]Member, error) { return launch.ParseMembers(li
 // the cluster can make the call, and it is safe to repeat. Concurrent calls take turns. A spare becomes a
 // learner, and so does a server of a cluster that has shards and five voters.
 //
-// Each member that answers must have Options.NoBootstrap, or list the new servers. Members that do not answer are logged.
+// A member whose list has only loopback addresses must have Options.NoBootstrap, or list the new servers. Members that
+// do not answer are logged.
 // For other roles, or to remove a server in the same change, call ChangeAllGroups of [Node.Client].
 func (n *Node) Add(ctx context.Context, members ...Member) error {
 	return withGroupAdvice(n.node.Add(ctx, members...))

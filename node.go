@@ -66,7 +66,8 @@ func Open(file string, id ServerID, machine StateMachine) (*Node, error) {
 
 // Run starts a server from the ids and addresses of all members, this one included. Call it at every start, with the same
 // list on all servers. If Dir has a store, the server restarts. Otherwise it joins the cluster of the listed servers, or
-// begins a new one with them if all of them answer that they are empty. docs/operate/running.md has the rules.
+// begins a new one with them if all of them answer that they are empty. Unless all are on loopback, a new cluster also
+// needs `oarlock bootstrap` once, or Bootstrap of [Node.Client]. docs/operate/running.md has the rules.
 //
 // Run returns while the server still waits for the others, and ctx limits only this call. WaitReady waits for the cluster.
 // If the start fails later, the node stops, and WaitReady and Err report why. The error matches ErrMemberExists if the
@@ -80,7 +81,8 @@ func Run(ctx context.Context, o Options, members ...Member) (*Node, error) {
 // store, and ErrClusterExists if another member reports that the cluster is already running. If such a member starts
 // later, the error of WaitReady matches ErrClusterExists. In both cases, Join with Options.ReplaceDisk adds the server.
 //
-// Do not call Create at every start: if the disk is lost, the call would create a second, empty cluster. Use Run for that.
+// Do not call Create at every start; use Run for that. Without the disk, the call could create a second, empty cluster. Unless
+// all members are on loopback, it records the store in the user's state directory, and then fails with ErrClusterExists.
 func Create(o Options, members ...Member) (*Node, error) {
 	return newNode(o, func(l launch.Options) (*node.Node, error) { return launch.Create(l, members...) })
 }

@@ -46,8 +46,8 @@ type Options struct {
 	// used again.
 	ReplaceDisk bool
 
-	// NoBootstrap forbids Run to begin a new cluster, even from InitialBackup. Set it once the cluster exists. If all disks
-	// are then missing at once, the servers wait instead of beginning again without their data.
+	// NoBootstrap forbids Run to begin a new cluster, even from InitialBackup or after `oarlock bootstrap`. Only a list of loopback
+	// addresses needs it: such servers otherwise begin again by themselves if all their disks are missing.
 	NoBootstrap bool `json:",omitempty" msgpack:",omitempty"`
 
 	// InitialBackup is a backup file, or the directory of an archive, from which Run begins a new cluster. Set it on all

@@ -183,3 +183,12 @@ oar_status oar_server_wait_deposed(oar_server *server, uint64_t term, int64_t ti
     oar_handle_leave(server);
     return status;
 }
+
+oar_status oar_client_bootstrap(oar_client *client, int64_t timeout) {
+    OAR_ENTER();
+    struct oar_client_object *c;
+    OAR_TRY(oar_client_enter(client, timeout, &c));
+    oar_status status = OAR_IN_BACKGROUND(oargo_client_bootstrap(c->go, timeout, &task));
+    oar_handle_leave(client);
+    return status;
+}

@@ -24,6 +24,16 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
+//export oargo_client_bootstrap
+func oargo_client_bootstrap(h C.uintptr_t, timeout C.int64_t, task *C.struct_oar_task) {
+	runOnClient(h, timeout, task, func(ctx context.Context, c *client.Client) C.oar_status {
+		if err := c.Bootstrap(ctx); err != nil {
+			return fail(withCNames(err), C.OAR_ERR_UNKNOWN)
+		}
+		return C.OAR_OK
+	})
+}
+
 //export oargo_server_format
 func oargo_server_format(conf C.uintptr_t, id C.uint64_t, joining C.bool, task *C.struct_oar_task) {
 	runInBackground(task, func() C.oar_status {

@@ -82,6 +82,8 @@ var (
 	ErrVersion = wire.ErrVersion
 	// ErrCluster means that the server belongs to a different cluster.
 	ErrCluster = wire.ErrCluster
+	// ErrClusterExists means that Bootstrap has found a server that already has the cluster.
+	ErrClusterExists = wire.ErrClusterExists
 	// ErrHistoryLost means that the group no longer has entries that a client has seen, usually because its servers
 	// were started from old copies of their disks. The client reports each loss once; later calls work again.
 	ErrHistoryLost = wire.ErrHistoryLost

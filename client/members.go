@@ -9,6 +9,18 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
+// Bootstrap lets the empty servers of a list begin their cluster, and returns when it exists. Servers that are not all on
+// loopback wait for this call or for `oarlock bootstrap`. The client needs the address of one listed server, and the admin
+// right. The call waits until all listed servers answer.
+//
+// Never call it at every start: servers whose disks are not mounted would begin a second, empty cluster. The error matches:
+//
+//   - ErrClusterExists if a server already has the cluster.
+//   - ErrChangeImpossible if the servers' lists or options forbid a new cluster.
+//   - ErrUnknown if ctx has ended, and the cluster may still begin. It is safe to repeat the call.
+//   - ErrNotSent if ctx has ended before all servers answered.
+func (c *Client) Bootstrap(ctx context.Context) error { return admin.Of(c).Bootstrap(ctx, nil) }
+
 // ChangeMembership changes the group's members and returns the new membership once it is committed. The change is
 // atomic and continues if the leader fails. It can take a long time, because new voters must catch up on the log before
 // they may vote. It is safe to retry the call with the same change.

@@ -59,7 +59,7 @@ const settingsFileDoc = "\n" +
 	"| Key | Meaning |\n" +
 	"|---|---|\n" +
 	"| `cluster.name` | the cluster's name |\n" +
-	"| `start.no_bootstrap` | `true` [forbids a new cluster](../operate/running.md#forbid-a-new-cluster-in-production) |\n" +
+	"| `start.no_bootstrap` | `true` [forbids a new cluster](../operate/running.md#bootstrap-a-cluster-once) |\n" +
 	"| `start.from_backup` | the backup file or the archive's directory that a new cluster [starts from](backups.md#restore-under-a-new-name) |\n" +
 	"| `start.until` | the state to restore: a log index, or a time with a zone, such as `\"2026-01-31T14:05:00Z\"` |\n" +
 	"| `start.partial` | `true` accepts a backup that lacks shards or other groups. **Their data is not restored** |\n" +

@@ -12,6 +12,9 @@ func (p placement) OnInvitation(answer func(wire.Invitation, Completion)) {
 	p.s.answerInvitation = answer
 }
 
+// TakeBootstrapPermission reports whether an operator has permitted a new cluster since the last call.
+func (p placement) TakeBootstrapPermission() bool { return p.s.bootstrapPermitted.Swap(false) }
+
 // submitInvitation passes an invitation to the node, if it is meant for this server.
 func (s *Server) submitInvitation(body []byte, done Completion) {
 	var invitation wire.Invitation

@@ -28,7 +28,7 @@ var commandKinds = map[string]string{
 	"":                   "node, cluster, demo grow, demo recover, demo restart, demo shards, certs, version",
 	"json dry-run group": "archive",
 	// repair keeps the old store, and kv export prints nothing but JSON.
-	"timeout":         "lock, kv put, kv append, kv cas, kv export",
+	"timeout":         "bootstrap, lock, kv put, kv append, kv cas, kv export",
 	"timeout dry-run": "kv delete, kv import",
 	"json group":      "log dump, log verify, log diff",
 	"json timeout": "init, join, repair, kv get, kv scan, kv watch, " +

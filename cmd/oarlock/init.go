@@ -29,7 +29,9 @@ func newInit() *cobra.Command {
 		Short: "Create a configuration file and format data directories",
 		Long: "Formats the data directory of each member in CONFIG. If CONFIG does not exist, the command first creates\n" +
 			"it for a new cluster on this machine. It never changes a directory that already contains a store.\n\n" +
-			"Never run this command for a cluster that has already run. If a server has lost its disk, use `oarlock join`.\n\n" +
+			"Never run this command for a cluster that has already run. If a server has lost its disk, use `oarlock join`.\n" +
+			"The command records each directory in CONFIG.formatted, or else in ~/.local/state/oarlock/formatted, and\n" +
+			"formats it again only with --force.\n\n" +
 			"For servers on several machines, copy CONFIG to each machine and run `oarlock init CONFIG --member ID`\n" +
 			"there.\n\n" +
 			"With --from-backup, the command creates only one server: the one given with --member, or else the first\n" +
@@ -48,7 +50,7 @@ func newInit() *cobra.Command {
 			return err
 		}
 		if backup.from != "" {
-			return backup.restore(c.Context(), path, conf, fresh, onlyMember, asJSON)
+			return backup.restore(c.Context(), path, conf, fresh, onlyMember, force, asJSON)
 		}
 		chosen := conf.Members
 		if onlyMember != 0 {
@@ -81,7 +83,7 @@ func newInit() *cobra.Command {
 	c.Flags().IntVar(&port, "port", 4501, "port of the first server (only for a new CONFIG)")
 	c.Flags().StringVar(&data, "data", "data", "parent of the data directories, relative to CONFIG (only for a new CONFIG)")
 	c.Flags().Uint64Var(&onlyMember, "member", 0, "format only the member with this id")
-	c.Flags().BoolVar(&force, "force", false, "format even if CONFIG lists members added later (founder = false)")
+	c.Flags().BoolVar(&force, "force", false, "format even if the cluster seems to have run before")
 	c.Flags().BoolVar(&asJSON, "json", false, "print the result as JSON")
 	return c
 }
@@ -129,6 +131,7 @@ func formatMembers(c *config.Config, members []config.Member, advice string) err
 			}
 			return c.Format(m.ID)
 		})
+		recordFormat(c, m)
 		if err != nil {
 			if errors.Is(err, persistentlog.ErrFormatted) {
 				return fmt.Errorf("server %d: %w; %s", m.ID, err, advice)

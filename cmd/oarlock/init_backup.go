@@ -51,7 +51,7 @@ func (f *restoreFlags) check() error {
 
 // restore creates the first server of a new cluster from the backup. If it fails and fresh is true, it deletes the
 // configuration file that the command has just written.
-func (f *restoreFlags) restore(ctx context.Context, path string, conf *config.Config, fresh bool, only uint64, asJSON bool) error {
+func (f *restoreFlags) restore(ctx context.Context, path string, conf *config.Config, fresh bool, only uint64, force, asJSON bool) error {
 	m := conf.Members[0]
 	if only != 0 {
 		var err error
@@ -60,9 +60,7 @@ func (f *restoreFlags) restore(ctx context.Context, path string, conf *config.Co
 		}
 	}
 	if !fresh {
-		// Refuse if the cluster is already running: restoring a second server would create a second cluster with the same id.
-		// Ignore the configuration's founder settings, because they may come from the old cluster.
-		if err := refuseSecondBootstrap(conf, []config.Member{m}, true); err != nil {
+		if err := refuseSecondRestore(conf, m, force); err != nil {
 			return err
 		}
 	}
@@ -70,6 +68,7 @@ func (f *restoreFlags) restore(ctx context.Context, path string, conf *config.Co
 	source, err := openSource(f.from, f.until)
 	if err == nil {
 		info, err = f.writeStore(ctx, conf, m, source)
+		recordFormat(conf, m)
 	}
 	if err != nil {
 		if fresh {

@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"slices"
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/launch"
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/internal/text/shell"
@@ -80,8 +82,9 @@ func checkPodFormat(conf *config.Config, m config.Member, restores bool) error {
 }
 
 // refuseSecondBootstrap refuses to format an initial member of a cluster that has already run, because that member must have lost
-// its disk. force skips the checks of the configuration's founder settings, but not the check for a running cluster.
+// its disk. force skips the checks of the founder settings and of the records, but not the check for a running cluster.
 func refuseSecondBootstrap(conf *config.Config, members []config.Member, force bool) error {
+	all := members
 	// Skip members that already have a store; Format reports the error for those.
 	members = slices.DeleteFunc(slices.Clone(members), func(m config.Member) bool { return hasStore(conf, m) })
 	if len(members) == 0 || conf.Log.Kind == config.LogMemory {
@@ -93,8 +96,7 @@ func refuseSecondBootstrap(conf *config.Config, members []config.Member, force b
 			return err
 		}
 	}
-	advice := fmt.Sprintf("if the disk of server %d is lost: run `oarlock join %s %d`, start the server, "+
-		"then run `oarlock member replace %s %d`", m.ID, shell.Word(conf.Path()), m.ID, shell.Word(conf.Path()), m.ID)
+	advice := lostDiskAdvice(conf, m)
 	if i := slices.IndexFunc(members, func(m config.Member) bool { return !m.Founder }); i >= 0 && !force {
 		id := members[i].ID
 		return fmt.Errorf("member %d of %s has founder = false, so it must join a running cluster: format its directory with "+
@@ -115,5 +117,47 @@ func refuseSecondBootstrap(conf *config.Config, members []config.Member, force b
 	if err := node.RefuseRunningCluster(context.Background(), spec, dial); errors.Is(err, node.ErrClusterExists) {
 		return fmt.Errorf("%w; %s", err, advice)
 	}
-	return nil // Any other error means that there is no certificate yet, so no server can be asked.
+	// Any other error means that there is no certificate yet, so no server can be asked.
+	if force || len(members) < len(all) { // An existing store is the better reason, which Format gives.
+		return nil
+	}
+	return refuseRepeatedFormat(conf, members...)
+}
+
+// refuseSecondRestore refuses a restore that would create a second cluster with the same id. It ignores the founder
+// settings, because they may come from the old cluster.
+func refuseSecondRestore(conf *config.Config, m config.Member, force bool) error {
+	if err := refuseSecondBootstrap(conf, []config.Member{m}, true); err != nil || force {
+		return err
+	}
+	if hasStore(conf, m) { // The restore reports that.
+		return nil
+	}
+	return refuseRepeatedFormat(conf, m)
+}
+
+// refuseRepeatedFormat fails if a member without a store has had one in the same place.
+func refuseRepeatedFormat(conf *config.Config, members ...config.Member) error {
+	for _, m := range members {
+		if file := launch.FormatRecordOf(conf, m).Find(); file != "" {
+			return fmt.Errorf("%s shows that server %d had a store in %s; formatting it again could create a second cluster with the same id, "+
+				"so nothing was changed; check that its disk is mounted; %s; only to begin again, run `oarlock init` with --force",
+				file, m.ID, conf.DataDir(m), lostDiskAdvice(conf, m))
+		}
+	}
+	return nil
+}
+
+func lostDiskAdvice(conf *config.Config, m config.Member) string {
+	return fmt.Sprintf("if the disk of server %d is lost: run `oarlock join %s %d`, start the server, "+
+		"then run `oarlock member replace %s %d`", m.ID, shell.Word(conf.Path()), m.ID, shell.Word(conf.Path()), m.ID)
+}
+
+// recordFormat records a member's store, if it has one. A failure is only a note, because init must work where
+// nothing but the data directory is writable.
+func recordFormat(conf *config.Config, m config.Member) {
+	asOwner := func(file string, write func() error) error { return datadir.OwnerOf(filepath.Dir(file)).Run(write) }
+	if err := launch.FormatRecordOf(conf, m).Save(asOwner); err != nil {
+		fmt.Fprintf(stderr, "note: cannot record that server %d has a store, so a repeated init would not be refused: %v\n", m.ID, err)
+	}
 }

@@ -33,12 +33,33 @@ func TestInitIsRefusedWhileTheClusterRuns(t *testing.T) {
 		oarlock(t, args...).fails(t, exitFailed, advice...)
 		require.NoDirExists(t, c.dataDir(lost))
 	}
-	// If no server answers, init cannot know that the cluster has run, and succeeds. The others reject the new store
-	// later.
+	// If no server answers, only the record of the first init shows that the cluster has run.
 	for _, n := range c.nodes {
 		n.kill()
 	}
-	oarlock(t, "init", c.path, "--member", formatID(lost)).succeeds(t)
+	oarlock(t, "init", c.path, "--member", formatID(lost)).fails(t, exitFailed, c.path+".formatted", "nothing was changed", "--force")
+	oarlock(t, "init", c.path, "--member", formatID(lost), "--force").succeeds(t)
+}
+
+func TestRepeatedInitNeedsForceWhereverItCanKeepARecord(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	c, state := newTestCluster(t, 1), t.TempDir()
+	require.NoError(t, os.Mkdir(c.path+".formatted", 0o700)) // Not even root can now write beside the file.
+	repeat := func(state string, args ...string) commandResult {
+		require.NoError(t, os.RemoveAll(c.dataDir(1)))
+		return oarlockWith(t, []string{"XDG_STATE_HOME=" + state}, args...)
+	}
+	repeat(state, "init", c.path).succeeds(t)
+	for _, args := range [][]string{{"init", c.path}, {"init", c.path, "--from-backup", "file"}, {"node", c.path, "1", "--init"}} {
+		repeat(state, args...).fails(t, exitFailed, filepath.Join(state, "oarlock", "formatted"), "--force")
+		require.NoDirExists(t, c.dataDir(1))
+	}
+	repeat(state, "init", c.path, "--force").succeeds(t)
+
+	unrecorded := repeat(c.path, "init", c.path) // The state directory cannot be created either.
+	require.Zero(t, unrecorded.code)
+	require.Contains(t, unrecorded.stderr, "note: cannot record")
 }
 
 func TestInitIsRefusedIfTheConfigListsAddedMembers(t *testing.T) {

@@ -116,7 +116,7 @@ var memberVerbs = []memberVerb{
 			"from `oarlock join`. If CONFIG does not list a server, append its address: 4@10.0.0.4:4501. New\n" +
 			"servers start voting once they have caught up. With --learner, they receive the log but do not vote.\n" +
 			"A spare (see `oarlock join --spare`) is always added as a learner.\n\n" +
-			"A server without a store is added only if each member that answers lists it, or may not bootstrap\n" +
+			"On loopback, a server without a store is added only if each member that answers lists it, or may not bootstrap\n" +
 			"(start.no_bootstrap in the settings file).",
 		forceHelp: "add the servers even if the cluster could lose its majority",
 	},
@@ -144,8 +144,8 @@ var memberVerbs = []memberVerb{
 			"Before you run this command, make sure that the server is not running on its old data directory. Move\n" +
 			"that directory away, format a new store with `oarlock join`, and start the server. The command fails\n" +
 			"while the old store is reachable.\n\n" +
-			"A server that starts from a list needs no `oarlock join`. With start.no_bootstrap and a list of only itself,\n" +
-			"it waits for this command.\n\n" +
+			"A server that starts from a list needs no `oarlock join`. With a list of only itself, it waits for this\n" +
+			"command; on loopback, that needs start.no_bootstrap.\n\n" +
 			"With shards, it succeeds only when each of them has the new store. If it times out, repeat it. Do not stop\n" +
 			"or replace another server until it has succeeded.",
 		forceHelp: "replace the store even if the old one is reachable, and even if the cluster could lose its majority",

@@ -287,7 +287,7 @@ func (g *adminCall) checkNewAddress(n changeArg) error {
 // noteUnchecked names the members whose lists the addition of a waiting server could not check.
 func noteUnchecked(parts []client.GroupChange) {
 	if len(parts) > 0 && len(parts[0].Unchecked) > 0 {
-		fmt.Fprintf(stderr, "note: servers %v did not answer; if they stay members, make sure that they have %s\n",
+		fmt.Fprintf(stderr, "note: servers %v did not answer; if they stay members, make sure that those on loopback have %s\n",
 			parts[0].Unchecked, wire.NoBootstrapOption)
 	}
 }

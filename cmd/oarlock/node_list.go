@@ -26,9 +26,10 @@ const listHelp = "With --members, the server needs no CONFIG and no `oarlock ini
 	"same list and cluster name to every server:\n\n" +
 	"  oarlock node 1 --cluster shop --data data/1 --members 1@127.0.0.1:4501,2@127.0.0.1:4502,3@127.0.0.1:4503\n\n" +
 	"A server with a store restarts. A server with an empty directory joins the cluster of the others. If all\n" +
-	"servers answer and are empty, they create the cluster. Each server then writes a CONFIG for the other\n" +
-	"commands: cluster.toml in its data directory. Do not edit it: put TLS, rights and other settings into a file\n" +
-	"of your own, and pass that with --settings. See docs/operate/running.md."
+	"servers answer and are empty, they create the cluster: by themselves on loopback, and otherwise after\n" +
+	"`oarlock bootstrap`. Each server then writes a CONFIG for the other commands: cluster.toml in its data\n" +
+	"directory. Do not edit it: put TLS, rights and other settings into a file of your own, and pass that with\n" +
+	"--settings. See docs/operate/running.md."
 
 // listFlags are the flags with which `oarlock node` starts from a list of members.
 type listFlags struct {

@@ -15,8 +15,6 @@ x-server: &server
     - --data=/data/server
     - --listen=0.0.0.0:4501
     - --insecure
-    # Once the cluster exists, enable this flag. Servers without their volumes then never create an empty cluster.
-    # - --no-bootstrap
   environment:
     OARLOCK_CONFIG: /data/server/cluster.toml # for `docker compose exec oarlock-1 oarlock status`
   restart: unless-stopped

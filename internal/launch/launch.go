@@ -74,31 +74,7 @@ func Create(o Options, members ...raft.Member) (_ *node.Node, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if formatted, err := o.dir().HasStore(); err != nil {
-		return nil, err
-	} else if formatted {
-		return nil, fmt.Errorf("%w: %s: call Start to use the existing store", persistentlog.ErrFormatted, filepath.Clean(o.Dir))
-	}
-	spec, err := o.spec(c)
-	if err != nil {
-		return nil, err
-	}
-	if err := cmp.Or(node.CheckWitness(spec, o.Node), node.RefuseFirstWitness(spec, o.Node)); err != nil {
-		return nil, err
-	}
-	if err := node.RefuseRunningCluster(context.Background(), spec, nil); errors.Is(err, node.ErrClusterExists) {
-		return nil, fmt.Errorf("oarlock: %w; mount this server's disk, or, if the disk is lost, call Join with Options.ReplaceDisk", err)
-	} else if err != nil {
-		return nil, err
-	}
-	if err := node.CheckFormat(spec); err != nil { // The file may belong to a store whose log is not mounted.
-		return nil, err
-	}
-	// Save the configuration file before formatting: both Create and Start would refuse a store without that file.
-	if err := o.saveConfig(c); err != nil {
-		return nil, err
-	}
-	if err := c.Format(o.ID); err != nil {
+	if err := o.formatOnce(c, func() error { return o.formatInitialMember(c) }); err != nil {
 		return nil, err
 	}
 	n, err := o.start(c)
@@ -106,6 +82,34 @@ func Create(o Options, members ...raft.Member) (_ *node.Node, err error) {
 		return nil, fmt.Errorf("%w; the store was created, so call Start once the cause is removed", err)
 	}
 	return n, err
+}
+
+func (o Options) formatInitialMember(c *config.Config) error {
+	if formatted, err := o.dir().HasStore(); err != nil {
+		return err
+	} else if formatted {
+		return fmt.Errorf("%w: %s: call Start to use the existing store", persistentlog.ErrFormatted, filepath.Clean(o.Dir))
+	}
+	spec, err := o.spec(c)
+	if err != nil {
+		return err
+	}
+	if err := cmp.Or(node.CheckWitness(spec, o.Node), node.RefuseFirstWitness(spec, o.Node)); err != nil {
+		return err
+	}
+	if err := node.RefuseRunningCluster(context.Background(), spec, nil); errors.Is(err, node.ErrClusterExists) {
+		return fmt.Errorf("oarlock: %w; mount this server's disk, or, if the disk is lost, call Join with Options.ReplaceDisk", err)
+	} else if err != nil {
+		return err
+	}
+	if err := node.CheckFormat(spec); err != nil { // The file may belong to a store whose log is not mounted.
+		return err
+	}
+	// Save the configuration file before formatting: both Create and Start would refuse a store without that file.
+	if err := o.saveConfig(c); err != nil {
+		return err
+	}
+	return c.Format(o.ID)
 }
 
 // Restore creates the first server of a new cluster from a backup file, and starts it.
@@ -125,12 +129,15 @@ func Restore(o Options, file string) (_ *node.Node, err error) {
 	if err := o.refuseFormerState(c); err != nil {
 		return nil, err
 	}
-	info, err := c.RestoreFile(o.ID, file, config.RestoreOptions{File: o.dir().ClusterFile()})
+	err = o.formatOnce(c, func() error {
+		info, err := c.RestoreFile(o.ID, file, config.RestoreOptions{File: o.dir().ClusterFile()})
+		if err == nil && info.LacksShards && o.Node.Logger != nil {
+			o.Node.Logger.Warn("the restored backup holds only group 1, and lacks the shards of its cluster", "file", file)
+		}
+		return err
+	})
 	if err != nil {
 		return nil, err
-	}
-	if info.LacksShards && o.Node.Logger != nil {
-		o.Node.Logger.Warn("the restored backup holds only group 1, and lacks the shards of its cluster", "file", file)
 	}
 	n, err := o.start(c)
 	if err != nil {

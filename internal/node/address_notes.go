@@ -83,9 +83,9 @@ func (s *Server) watchAddresses(ctx context.Context, constant []string) {
 	}
 }
 
-// bootstrapNotes reports that a cluster on several machines could begin again.
+// bootstrapNotes reports that a cluster which has grown beyond its list of loopback addresses could begin again.
 func (w *addressWatch) bootstrapNotes(ctx context.Context) []string {
-	if w.spec.List == nil || w.spec.List.NoBootstrap {
+	if !w.spec.beginsUnasked() {
 		return nil
 	}
 	own, _ := hostOf(w.spec.Self.Address)

@@ -91,8 +91,8 @@ func (s *Spec) hasServed() (bool, error) {
 	return snapshots || shards || application != nil, errors.Join(err, shardsErr, applicationErr)
 }
 
-// refuseUsedDirectory is a stricter CheckFormat for a member with a list. Nobody has asked it for a new cluster: it
-// concludes that from an empty directory.
+// refuseUsedDirectory is a stricter CheckFormat for a member with a list. On loopback, nobody has asked it for a new
+// cluster: it concludes that from an empty directory.
 func (s *Spec) refuseUsedDirectory() error {
 	if err := CheckFormat(s); err != nil {
 		return err

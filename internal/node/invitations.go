@@ -104,7 +104,7 @@ func (s *Spec) checkInvitation(ctx context.Context, answers listAnswers, invitat
 
 // createListedStore makes one attempt to create the store of a waiting node. An invited store never asks to be added,
 // because the caller chooses its role, and may remove another member in the same change.
-func (n *Node) createListedStore() error {
+func (n *Node) createListedStore(waiting *serverRun) error {
 	select {
 	case answers := <-n.invited:
 		if err := n.spec.prepareJoin(answers); err != nil {
@@ -112,7 +112,7 @@ func (n *Node) createListedStore() error {
 		}
 		return FormatJoining(n.spec)
 	default:
-		return n.spec.createStore(n.closing, n.options)
+		return n.spec.createStore(n.closing, n.options, waiting.InternalPlacement().TakeBootstrapPermission())
 	}
 }
 

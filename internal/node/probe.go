@@ -2,7 +2,6 @@ package node
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -10,6 +9,7 @@ import (
 	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/system/dialer"
 	"github.com/oarlock/oarlock/internal/system/progress"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -17,7 +17,7 @@ import (
 const probeTimeout = 2 * time.Second
 
 // ErrClusterExists reports that an initial member was not formatted because its cluster is already running.
-var ErrClusterExists = errors.New("the cluster already exists")
+var ErrClusterExists = wire.ErrClusterExists
 
 // RefuseRunningCluster returns an error that matches ErrClusterExists if a configured member reports that the cluster
 // has been bootstrapped. A bootstrap needs the stores of all initial members, so an initial member without a store

@@ -54,10 +54,11 @@ func TestEmptyLogProvesNothingAboutTheOtherParts(t *testing.T) {
 		require.NoFileExists(t, dir.IdentityFile(), name)
 		if one.kept {
 			require.FileExists(t, dir.Path(one.file), name)
-			require.ErrorIs(t, s.formatListed(), os.ErrExist, name)
+			require.ErrorIs(t, s.refuseUsedDirectory(), os.ErrExist, name)
 		} else {
 			require.NoDirExists(t, dir.State(), name)
-			require.NoError(t, s.formatListed(), name)
+			require.NoError(t, s.refuseUsedDirectory(), name)
+			require.NoError(t, Format(s), name)
 		}
 	}
 }

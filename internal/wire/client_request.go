@@ -62,10 +62,12 @@ const (
 	MethodArchiveRecord Method = 42 // as MethodBackupRecord, and the longest lag
 
 	MethodInvite Method = 43 // group, an encoded Invitation
+
+	MethodBootstrap Method = 44 // group
 )
 
 // MethodLast is the highest method number.
-const MethodLast = MethodInvite
+const MethodLast = MethodBootstrap
 
 var methodNames = [...]string{
 	MethodHello: "hello", MethodPropose: "propose", MethodQuery: "query", MethodSessionOpen: "session_open",
@@ -77,7 +79,7 @@ var methodNames = [...]string{
 	MethodRollback: "set_back", MethodUpgradeStatus: "upgrade_status", MethodUpgrade: "upgrade", MethodCheck: "check",
 	MethodSavedStateOpen: "saved_state_open", MethodReleaseQuarantine: "release_quarantine", MethodReplaceState: "replace_state",
 	MethodBackupOpenPaced: "backup_open_paced", MethodBackupRecord: "backup_record", MethodArchiveRecord: "archive_record",
-	MethodLogRead:  "log_read",
+	MethodLogRead: "log_read", MethodBootstrap: "bootstrap",
 	MethodFeedRead: "feed_read", MethodFeedSnapshot: "feed_snapshot", MethodFeedSnapshotRead: "feed_snapshot_read",
 	MethodWait: "wait", MethodWaitCancel: "wait_cancel",
 	MethodStatusPage: "status_page", MethodForceStart: "force_start", MethodInvite: "invite",
@@ -91,7 +93,7 @@ var methodParams = [...]int{
 	MethodBackupOpen: 2, MethodBackupRead: 3, MethodSnapshot: 1, MethodRollback: 2,
 	MethodUpgradeStatus: 1, MethodUpgrade: 2, MethodCheck: 2, MethodSavedStateOpen: 2, MethodReleaseQuarantine: 1, MethodReplaceState: 2,
 	MethodBackupOpenPaced: 2, MethodBackupRecord: 3, MethodArchiveRecord: 4,
-	MethodLogRead:  5,
+	MethodLogRead: 5, MethodBootstrap: 1,
 	MethodFeedRead: 4, MethodFeedSnapshot: 2, MethodFeedSnapshotRead: 3,
 	MethodWait: 3, MethodWaitCancel: 1,
 	MethodStatusPage: 1, MethodForceStart: 1, MethodInvite: 2,
@@ -221,7 +223,7 @@ func (r *ClientRequest) appendParams(buf []byte) []byte {
 	case MethodTransferLeadership:
 		return appendUint(appendUint(buf, uint64(r.Group)), uint64(r.To))
 	case MethodSessionOpen, MethodBarrier, MethodMembers, MethodStepDown, MethodSnapshot, MethodUpgradeStatus, MethodReleaseQuarantine,
-		MethodStatusPage, MethodForceStart:
+		MethodStatusPage, MethodForceStart, MethodBootstrap:
 		return appendUint(buf, uint64(r.Group))
 	case MethodRollback, MethodInvite:
 		return rpcAppendBytes(appendUint(buf, uint64(r.Group)), r.Body)

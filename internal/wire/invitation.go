@@ -1,5 +1,7 @@
 package wire
 
+import "errors"
+
 // Invitation is the body of the invite method. It asks a server that starts from a list for a store that the caller can
 // add to the cluster. The result is the id of that store.
 type Invitation struct {
@@ -14,7 +16,13 @@ type Invitation struct {
 	Replace bool `msgpack:"replace"`
 }
 
-// NoBootstrapOption is how advice names the option that ClientList.NoBootstrap reports.
+// ErrClusterExists reports that a call would begin a cluster which has already begun. It is never sent.
+var ErrClusterExists = errors.New("the cluster already exists")
+
+// BootstrapCommand is how advice names the command that sends MethodBootstrap.
+const BootstrapCommand = "oarlock bootstrap"
+
+// NoBootstrapOption is how advice names the option that forbids a new cluster.
 const NoBootstrapOption = "Options.NoBootstrap (start.no_bootstrap in the settings file)"
 
 // LostMajorityAdvice ends the messages about a cluster that may never elect a leader again.

@@ -38,7 +38,7 @@ var methodRights = [MethodLast + 1]Right{
 	MethodBackupOpen: RightAdmin, MethodBackupRead: RightAdmin, MethodSnapshot: RightAdmin, MethodRollback: RightAdmin,
 	MethodUpgrade: RightAdmin, MethodCheck: RightAdmin, MethodSavedStateOpen: RightAdmin, MethodReleaseQuarantine: RightAdmin,
 	MethodReplaceState: RightAdmin, MethodBackupOpenPaced: RightAdmin, MethodBackupRecord: RightAdmin, MethodForceStart: RightAdmin,
-	MethodLogRead: RightAdmin, MethodArchiveRecord: RightAdmin, MethodInvite: RightAdmin,
+	MethodLogRead: RightAdmin, MethodArchiveRecord: RightAdmin, MethodInvite: RightAdmin, MethodBootstrap: RightAdmin,
 	MethodStatusPage: RightRead,
 	MethodFeedRead:   RightRead, MethodFeedSnapshot: RightRead, MethodFeedSnapshotRead: RightRead,
 }

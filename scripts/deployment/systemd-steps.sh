@@ -73,7 +73,7 @@ sed -i "s|^ExecStart=.*|ExecStart=/usr/local/bin/words -config $config -id %i -l
 systemctl daemon-reload
 if systemctl start oarlock@1; then fail "an application without a store has started"; fi
 systemctl stop oarlock@1
-as_service oarlock init $config --member 1
+as_service oarlock init $config --member 1 --force
 timeout 120 systemctl start oarlock@1
 shows 1 ActiveState active || fail "the application is not active"
 ok "an application reports its start, and a failed start fails"

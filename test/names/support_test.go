@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/binary"
+	"errors"
 	"io"
 	"log/slog"
 	"net"
@@ -26,7 +27,13 @@ func TestMain(m *testing.M) {
 		go answerQuery(far)
 		return near, nil
 	}}
-	os.Exit(m.Run())
+	// Create records servers with host names in the user's state directory.
+	state, err := os.MkdirTemp("", "state")
+	if err = errors.Join(err, os.Setenv("XDG_STATE_HOME", state)); err != nil {
+		panic(err)
+	}
+	defer os.RemoveAll(state) //nolint:errcheck // The tests have ended.
+	m.Run()
 }
 
 // failingHosts has the first labels of the names whose lookups fail.

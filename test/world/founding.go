@@ -62,7 +62,9 @@ func (w *world) found(first state) {
 		w.own(os.WriteFile(filepath.Join(c.servers[0].disk(), "found"), nil, 0o600))
 	}
 	w.start(slices.DeleteFunc(slices.Clone(c.servers), func(s *server) bool { return s.process != nil })...)
+	finishBootstrap := w.beginBootstrap()
 	lostDisk := w.disturbFounding()
+	finishBootstrap(lostDisk)
 	if c.isRestored() && hasShards(w.shape) {
 		w.allow(w.upTo(time.Minute)) // The shards are copied last.
 	}
@@ -83,6 +85,9 @@ func (w *world) found(first state) {
 	w.awaitMembership(c.servers...)
 	w.checkOneHistory()
 	w.checkRestoreReports()
+	if c.way == fromList && w.mishap(4) {
+		w.refused(bootstrapArgs(pick(w, c.servers...), w.callMax())...)
+	}
 	c.noBootstrap = c.way == fromList && (w.oneIn(3) || c.noBootstrap) // With a placed backup, the servers may already run with it.
 }
 
@@ -112,6 +117,9 @@ func (w *world) startAllButOne() {
 		w.start(s)
 		time.Sleep(w.upTo(time.Minute))
 		w.requireEmpty("another has not answered", order[:i+1]...)
+	}
+	if c.needsBootstrap() && len(order) > 1 && w.mishap(2) { // It must leave no permission behind.
+		w.refused(bootstrapArgs(order[0], 5*time.Second)...)
 	}
 }
 

@@ -14,7 +14,7 @@ func (w *world) growByInvitation(count int) {
 	defer w.disturbArchive()()
 	c := w.cluster
 	old := slices.Clone(c.servers)
-	if !c.noBootstrap {
+	if c.beginsUnasked() {
 		w.requireNoBootstrap()
 	} else { // The option may have been chosen after the servers' last start.
 		w.restartEach(startingAs(fromList, old), func(*server) {})

@@ -204,7 +204,11 @@ func (w *world) missDisks(missing, silent []*server) {
 	}
 	w.allow(30 * time.Second)
 	w.checkOneHistory()
-	if c.way == asPod || c.noBootstrap || len(missing) < len(missing[0].members()) {
+	listsAnotherStore := len(missing) < len(missing[0].members())
+	if c.way == fromList && listsAnotherStore && w.oneIn(2) {
+		w.refused(bootstrapArgs(missing[0], 10*time.Second)...)
+	}
+	if c.way == asPod || !c.beginsUnasked() || listsAnotherStore {
 		w.requireEmpty("its disk is only missing", missing...)
 	}
 	if c.way == asPod || slices.ContainsFunc(missing, func(s *server) bool { return s.replaceDisk }) {

@@ -289,7 +289,7 @@ func (w *world) loseDisk() {
 func (w *world) replaceDisk(s *server) {
 	w.wipe(s)
 	time.Sleep(w.upTo(time.Minute))
-	if s.way == fromList && w.cluster.noBootstrap && w.oneIn(2) {
+	if s.way == fromList && !w.cluster.beginsUnasked() && w.oneIn(2) {
 		w.replaceByInvitation(s)
 		return
 	}

@@ -89,6 +89,7 @@ static void check_blocking_calls_fail(oar_server *s) {
     REFUSED(oar_client_members(client, OAR_FOREVER, &result, &n));
     REFUSED(oar_client_transfer_leadership(client, 0, OAR_FOREVER));
     REFUSED(oar_client_step_down(client, OAR_FOREVER));
+    REFUSED(oar_client_bootstrap(client, OAR_FOREVER));
     REFUSED(oar_server_format_joining(config, 1));
     REFUSED(oar_server_restore(config, 1, "none"));
     REFUSED(oar_server_restore_with(config, 1, NULL, "none", NULL));

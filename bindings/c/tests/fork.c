@@ -178,6 +178,7 @@ static void call_other_functions(void) {
     FORKED(oar_client_members(client, OAR_FOREVER, &result, &len));
     FORKED(oar_client_transfer_leadership(client, 0, OAR_FOREVER));
     FORKED(oar_client_step_down(client, OAR_FOREVER));
+    FORKED(oar_client_bootstrap(client, OAR_FOREVER));
     FORKED(oar_client_order_async(client, &order, never_called, NULL));
     FORKED(oar_client_order_queued(client, &order, queue, 0));
     FORKED(oar_client_order_start(client, &order, &call));

@@ -317,6 +317,10 @@ static void one_call_creates_no_cluster_if_that_is_forbidden(void) {
     }
     EVENTUALLY(has_problem(0, "OAR_NODE_NO_BOOTSTRAP"));
     IS(oar_server_wait_ready(members[0].server, 0), OAR_ERR_TIMEOUT);
+    oar_client *client;
+    OK(oar_server_client(members[0].server, NULL, &client));
+    FAILS_WITH(oar_client_bootstrap(client, WAIT_MAX), OAR_ERR_CHANGE_IMPOSSIBLE, "OAR_NODE_NO_BOOTSTRAP");
+    OK(oar_client_free(client));
     oar_identity who;
     oar_query_options stale;
     OAR_INIT(&who), OAR_INIT(&stale);

@@ -455,6 +455,7 @@ static void one_call_serves_every_start() {
     servers.push_back(run(3));
     servers[2].wait_ready(wait_max);
     servers[2].client().backup("one.backup", wait_max);
+    expect_error([&] { servers[2].client().bootstrap(wait_max); }, OAR_ERR_MEMBER_EXISTS);
 
     node.cluster = "restored", node.initial_backup = "one.backup", node.replace_disk = false;
     restart_all();

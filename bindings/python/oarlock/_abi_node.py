@@ -50,6 +50,7 @@ def new_owner() -> tuple[Any, Any]:
 FUNCTIONS: dict[str, tuple[Any, tuple[Any, ...]]] = {
     "oar_server_open_node": (c_int32, (POINTER(NodeOptionsStruct), POINTER(ServerOptions), HANDLE_OUT)),
     "oar_parse_members": (c_int32, (c_char_p, c_size_t, POINTER(POINTER(MemberStruct)), POINTER(c_size_t))),
+    "oar_client_bootstrap": (c_int32, (HANDLE, c_int64)),
     "oar_server_run": (c_int32, (HANDLE, POINTER(MemberStruct), c_size_t, c_uint32)),
     "oar_server_create": (c_int32, (HANDLE, POINTER(MemberStruct), c_size_t)),
     "oar_server_create_from_backup": (c_int32, (HANDLE, c_char_p)),

@@ -310,6 +310,10 @@ class Client:
         """Lets a server take shards again."""
         await _run_in_thread(self._client.cancel_drain, server_id, timeout)
 
+    async def bootstrap(self, timeout: Optional[float] = None) -> None:
+        """Lets the empty servers of a list begin their cluster, once: see ``oarlock.Client``."""
+        await _run_in_thread(self._client.bootstrap, timeout)
+
     async def balance(self, timeout: Optional[float] = None) -> None:
         """Waits until no shard is left to move."""
         await _run_in_thread(self._client.balance, timeout)

@@ -301,6 +301,14 @@ class Client(AdminCaller):
         """Waits until no shard is left to move, for example after a server has joined."""
         self._run_blocking(lambda: _abi.check(_abi.library().client_balance(self._handle.number, to_nanoseconds(timeout))))
 
+    def bootstrap(self, timeout: Optional[float] = None) -> None:
+        """Lets the empty servers of a list begin their cluster, and returns when it exists. Servers that are not all on
+        loopback wait for this call or for ``oarlock bootstrap``. Raises MemberExists if the cluster already exists. After a
+        timeout, it is safe to repeat the call.
+
+        Never call it at every start: servers whose disks are not mounted would begin a second, empty cluster."""
+        self._run_blocking(lambda: _abi.check(_abi.library().client_bootstrap(self._handle.number, to_nanoseconds(timeout))))
+
     def _call_about_server(self, function: Any, server_id: int, timeout: Optional[float]) -> None:
         server, nanos = _abi.checked_int(server_id, "server_id", 1), to_nanoseconds(timeout)
         self._run_blocking(lambda: _abi.check(function(self._handle.number, server, nanos)))

@@ -173,12 +173,13 @@ class NodeOptions:
     members: Optional[Mapping[int, str]] = None
     """The ids and addresses of all servers, including this one. A server with a store starts from it. A server without
     one joins the cluster that the others run. If all servers report that they have no store, and have the same list,
-    they create the cluster. In any other case the server waits. The list never removes a member.
+    they create the cluster. Unless all are on loopback, that needs ``Client.bootstrap`` or ``oarlock bootstrap``. In any
+    other case the server waits. The list never removes a member.
 
     A start returns while the server still waits. ``wait_ready`` waits for the cluster, and raises a later failure."""
     no_bootstrap: bool = False
-    """Whether ``members`` must never create a cluster, not even from ``initial_backup``. Set it once the cluster exists:
-    servers whose disks are all missing then wait, instead of creating an empty cluster."""
+    """Whether ``members`` must never create a cluster, not even from ``initial_backup``. Only a list of loopback
+    addresses needs it: such servers otherwise create an empty cluster if all their disks are missing."""
     initial_backup: Optional[Path] = None
     """A backup that ``members`` start a new cluster from. Set it on all servers, with a new cluster name. It is ignored
     once the cluster exists."""

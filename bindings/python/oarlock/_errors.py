@@ -308,7 +308,8 @@ class Denied(Error):
 
 
 class MemberExists(Error):
-    """``Node.join`` found a member with this id but a different store. Check that the disk is mounted."""
+    """``Node.join`` found a member with this id but a different store. Check that the disk is mounted.
+    ``bootstrap`` and ``Node.create`` raise it if the cluster already exists."""
 
     status = Status.ERR_MEMBER_EXISTS
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import dataclasses
 import shutil
 import threading
 
@@ -50,6 +51,18 @@ def test_three_nodes_start_from_one_backup_and_ignore_it_later(options, tmp_path
     for expected in ([b"41", b"42", b"43"], [b"44", b"45", b"46"]):
         with three_nodes(options, initial_backup=tmp_path / "backup") as nodes:
             assert [node.propose(b"1", TIMEOUT) for node in nodes] == expected
+
+
+def test_nodes_with_host_names_wait_for_one_bootstrap(options):
+    # LOCALHOST reaches the loopback interface, but is a host name like any other.
+    members = {i: address.replace("127.0.0.1", "LOCALHOST") for i, address in options(1).members.items()}
+    with three_nodes(lambda i: dataclasses.replace(options(i), members=members, insecure=True)) as nodes:
+        wait_until(lambda: "oarlock bootstrap" in " ".join(nodes[0].problems()))
+        assert not options(1).data_dir.exists()
+        nodes[1].bootstrap(TIMEOUT)
+        assert nodes[0].propose(b"1", TIMEOUT) == b"1"
+        with pytest.raises(oarlock.MemberExists, match="already exists"):
+            nodes[2].bootstrap(TIMEOUT)
 
 
 def test_no_bootstrap_keeps_empty_servers_waiting(options):
