@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 
+	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/launch"
 	"github.com/oarlock/oarlock/internal/node"
@@ -25,9 +26,14 @@ type Options struct {
 
 	Listen        string       // address to listen on, if different from Address
 	ClientAddress string       // host:port where clients connect instead of Address; TLS needs it, except with Run or Listener
-	TLS           TLS          // the zero value means plain TCP
-	Insecure      bool         // accept connections from other machines without TLS
+	TLS           TLS          // certificates, for those who have an authority; otherwise see Secret
+	Insecure      bool         // accept connections from other machines without TLS, even beside a secret
 	Logger        *slog.Logger // slog.Default() if nil; slog.New(slog.DiscardHandler) silences it
+
+	// Secret is the line from `oarlock secret`, the same on all servers. It gives TLS, and admits only callers that have it or
+	// one of its tokens. Default: the setting cluster.secret_file, or else $OARLOCK_SECRET or $OARLOCK_SECRET_FILE. It is never
+	// saved, so every start needs it. See docs/operate/tls.md.
+	Secret Secret `json:"-" msgpack:"-"`
 
 	// Name and Tags describe this server to all members and clients; see Status.Profiles. Their total size is limited to
 	// 1,024 bytes. If Name is empty or Tags is nil, the value from the cluster file or from the previous start applies.
@@ -85,6 +91,9 @@ type Options struct {
 	file *config.Config // the configuration that Load has read
 }
 
+// Secret is the line from `oarlock secret`. Printing or logging it shows no text.
+type Secret = client.Secret
+
 // TLS holds the paths of three PEM files: the node's certificate, its key, and the CA certificates used to verify all
 // servers and clients. docs/operate/tls.md lists the names that a certificate must contain.
 type TLS struct{ Certificate, Key, Authorities string }
@@ -108,7 +117,7 @@ func (o Options) forLaunch() launch.Options {
 		Cluster: o.Cluster, ID: o.ID, Dir: o.Dir, Address: o.Address, Listen: o.Listen, ClientAddress: o.ClientAddress,
 		TLS: config.TLS(o.TLS), Insecure: o.Insecure, ReplaceDisk: o.ReplaceDisk, Settings: o.Settings, Base: o.file, ReuseMachine: true,
 		Name: o.Name, Tags: o.Tags, Listener: o.Listener, Dial: o.Dial, NoBootstrap: o.NoBootstrap, InitialBackup: o.InitialBackup,
-		SettingsFile: o.SettingsFile,
+		SettingsFile: o.SettingsFile, Secret: o.Secret,
 		Node: node.Options{
 			Machine: o.Machine, Logger: cmp.Or(o.Logger, slog.Default()), DefaultGroupOnly: o.DefaultGroupOnly, OpenGroups: o.groupOpener(),
 			Kinds: o.Kinds, Witness: o.Witness,

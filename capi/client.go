@@ -239,10 +239,16 @@ func oargo_client_open(
 ) (status C.oar_status) {
 	defer recoverAsStatus(&status)
 	status = openClient(o, object, out, func(options *client.Options) error {
+		token := client.Secret(C.GoString(o.secret))
 		if conf == 0 {
+			options.Secret = token
 			return nil
 		}
-		return configureClient(options, configOf(conf).clone())
+		c := configOf(conf).clone()
+		if err := c.UseSecret(token); err != nil {
+			return err
+		}
+		return configureClient(options, c)
 	})
 	if status == C.OAR_OK && conf != 0 {
 		clientOf(*out).parts = configOf(conf).retainParts()

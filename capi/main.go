@@ -11,7 +11,7 @@
 //	thread.c, handle.c                     the state of the calling thread; the handle table
 //	signals.c, background.go               signal masks; long operations on library threads
 //	forks.c, forks.go                      the descriptors that a forked child closes
-//	environment.c                          the environment of a host that has changed its process title
+//	environment.c, environment.go          the environment of a host that has changed its process title or a variable
 //	request.c, batch.c, submit.go          submitting proposals and queries
 //	call.c, queue.c, deliver.go            pending calls and the delivery of their results
 //	query.go, topics.c, topics.go          cancelling a server's queries; the topics of waiting queries

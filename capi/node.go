@@ -82,6 +82,7 @@ func oargo_server_open_node(
 		member.Settings[key] = value
 	}
 	member.Name, member.SettingsFile = C.GoString(n.name), workdir.Absolute(C.GoString(n.settings_file))
+	member.Secret = client.Secret(C.GoString(n.secret))
 	member.NoBootstrap, member.InitialBackup = n.flags&C.OAR_NODE_NO_BOOTSTRAP != 0, C.GoString(n.initial_backup)
 	if n.tags != nil {
 		member.Tags = make(map[string]string)

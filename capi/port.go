@@ -43,7 +43,8 @@ func (s *serverBinding) usePort(o *C.oar_server_options) {
 // configure records whether c allows remote connections. Until it is called, accept closes all connections. p may be nil.
 func (p *sharedPort) configure(c *config.Config) {
 	if p != nil {
-		allowed := c.TLS.Enabled() || c.Insecure
+		spec, err := c.InternalSpec(c.Members[0].ID) // All members have the same protection.
+		allowed := err == nil && spec.AdmitsOtherMachines()
 		p.allowsRemote.Store(&allowed)
 	}
 }
@@ -68,7 +69,7 @@ func (p *sharedPort) accept(fd int, head []byte) error {
 	// Check the address of each connection, because the server cannot know in advance where the application listens.
 	if local, isTCP := conn.LocalAddr().(*net.TCPAddr); isTCP && !local.IP.IsLoopback() && !*allowsRemote {
 		return errors.Join(fmt.Errorf("%w: the connection has arrived at %s, which other machines can reach, but there is no TLS: "+
-			"configure TLS, or set OAR_NODE_INSECURE if everyone on that network may read and write all data", server.ErrDenied, local), conn.Close())
+			"set $OARLOCK_SECRET, configure TLS, or set OAR_NODE_INSECURE if everyone on that network may read and write all data", server.ErrDenied, local), conn.Close())
 	}
 	switch err := p.inbox.Hand(conn, head); {
 	case errors.Is(err, net.ErrClosed):

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/archive"
+	"github.com/oarlock/oarlock/internal/secret"
 	"github.com/oarlock/oarlock/internal/system/workdir"
 	"github.com/oarlock/oarlock/persistentlog/dblog"
 	"github.com/oarlock/oarlock/raft"
@@ -23,8 +24,10 @@ type Config struct {
 	// Cluster is the cluster's random id. Servers reject connections from servers with a different cluster id.
 	Cluster raft.ClusterID
 	// Insecure allows servers to accept connections from other machines without TLS. Anyone who can reach a server can
-	// then read and write all data.
+	// then read and write all data, even if the server has a secret.
 	Insecure bool
+	// SecretFile is the path of a file with the line from `oarlock secret`. If it is empty, the environment supplies the secret.
+	SecretFile string `json:",omitempty" msgpack:",omitempty"`
 	// ShardsFollowVoters keeps the majority of each shard in the zone that has the majority of the voters, if there are exactly
 	// two zones.
 	ShardsFollowVoters bool `json:",omitempty" msgpack:",omitempty"`
@@ -60,6 +63,8 @@ type Config struct {
 
 	pod      podState
 	profiles map[raft.ServerID]Profile // The members' names and tags. Neither the map nor the tags are modified in place.
+
+	secret *secret.Secret // see UseSecret
 
 	database dblog.Opener // Opens the log's database. If nil, log.kind selects the log.
 	network  Network      // The network to use instead of TCP, or nil.

@@ -91,8 +91,6 @@ func TestEachErrorHasItsLineAndAdvice(t *testing.T) {
 		{"port by name", `127.0.0.1:7102`, `127.0.0.1:http`, `port "http" is not a number`},
 		{"address twice", `127.0.0.1:7102`, `127.0.0.1:7101`, `c.toml:18: member.2.address: "127.0.0.1:7101" is already used by member.1.address (127.0.0.1:7101, line 14)`},
 		{"wildcard as address", `127.0.0.1:7102`, `0.0.0.0:7102`, `other servers cannot reach "0.0.0.0:7102"; move this value to listen`},
-		{"off loopback without TLS", `127.0.0.1:7102`, `10.1.2.3:7102`, `c.toml:18: member.2.address: other machines can reach "10.1.2.3:7102", but there is no TLS`},
-		{"client listener off loopback", `127.0.0.1:8103`, `:8103`, `c.toml:25: member.3.client_address: other machines can reach ":8103"`},
 		{"half of TLS", "[timing]", "[tls]\nkey = \"k\"\n\n[timing]", `tls.certificate: is missing: set certificate, key and authorities`},
 		{"no data directory", "data = \"three\"\n", "", `member 3 has no data directory`},
 		{"heartbeat too slow", `"50ms"`, `"101ms"`, `c.toml:6: timing.heartbeat_interval: timing.heartbeat_interval (101ms, line 6) must be at most a third of timing.election_timeout_min (300ms, the default)`},
@@ -143,10 +141,9 @@ func TestAllMistakesOfAFileAreReportedTogether(t *testing.T) {
 
 func TestPublicAddressesNeedTLSOrInsecure(t *testing.T) {
 	open := strings.ReplaceAll(threeMemberFile, "127.0.0.1", "10.0.0.9")
-	_, err := Parse("c.toml", []byte(open))
-	require.ErrorContains(t, err, "there is no TLS")
+	require.ErrorContains(t, startRefusal(t, "c.toml", open), "there is no TLS")
 
-	_, err = Parse("c.toml", []byte(strings.Replace(open, "[timing]", "insecure = true\n[timing]", 1)))
+	err := startRefusal(t, "c.toml", strings.Replace(open, "[timing]", "insecure = true\n[timing]", 1))
 	require.NoError(t, err)
 
 	c, err := Parse("/etc/c.toml", []byte(open+"\n[tls]\ncertificate = \"tls/{id}.crt\"\nkey = \"/keys/{id}.key\"\nauthorities = \"ca.crt\"\n"))

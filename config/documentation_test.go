@@ -30,8 +30,8 @@ var tableDocs = map[string]string{
 		"it never drops a request that it has accepted. Some limits apply per Raft group; most applications have only one group.\n\n" +
 		"The limits must satisfy `command_bytes_max` < `block_bytes_max` < `frame_bytes_max` <= `inflight_bytes_max` <=\n" +
 		"`uncommitted_bytes_max`. Blocks and frames need a little extra room for headers.",
-	"tls": "Set either all three keys or none. Without TLS, a server refuses to start if any member listens on a non-loopback\n" +
-		"address, unless `cluster.insecure = true`.\n\n" +
+	"tls": "Set either all three keys or none. Without certificates or a [secret](../operate/tls.md), a server refuses to start if any\n" +
+		"member listens on a non-loopback address, unless `cluster.insecure = true`.\n\n" +
 		"With a list of members, one port serves servers and clients. Servers that start in another way\n" +
 		"[need a `client_address`](starting.md#tls-with-a-file).\n\n" +
 		"[TLS](../operate/tls.md) describes how to create, renew and revoke certificates.",

@@ -52,7 +52,8 @@ type setting struct {
 // settings lists all keys, in the order in which they are documented and written.
 var settings = []setting{
 	{name: "cluster.id", kind: Text, doc: "The cluster's name, or the random id that `oarlock init` generates. Servers with different cluster ids refuse to connect to each other.", field: func(c *Config) any { return &c.Cluster }},
-	{name: "cluster.insecure", kind: Flag, doc: "Allows servers to accept connections from other machines without TLS. **Anyone who can connect to the port can then read and write all data.**", field: func(c *Config) any { return &c.Insecure }},
+	{name: "cluster.insecure", kind: Flag, doc: "Allows servers to accept connections from other machines without TLS. **Anyone who can connect to the port can then read and write all data,** even if the server has a secret.", field: func(c *Config) any { return &c.Insecure }},
+	{name: secretFileKey, kind: Text, doc: "Path to a file with the line from `oarlock secret`, which gives [TLS without certificates](../operate/tls.md). Without this key, a server reads `OARLOCK_SECRET` or `OARLOCK_SECRET_FILE`.", field: func(c *Config) any { return &c.SecretFile }},
 	{name: "cluster.shards_follow_voters", kind: Flag, doc: "With exactly [two zones](../operate/two-sites.md), keeps the majority of each shard in the zone that has the majority of the voters. The loss of the other zone then stops nothing. Set the same value on all servers: it takes effect once a majority of the voters run with it.", field: func(c *Config) any { return &c.ShardsFollowVoters }},
 
 	{name: "timing.election_timeout_min", kind: Duration, doc: "Minimum time that a server waits without contact from a leader before it starts an election.", field: func(c *Config) any { return &c.Timing.ElectionTimeoutMin }},

@@ -15,6 +15,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/node/datadir"
+	"github.com/oarlock/oarlock/internal/system/workdir"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
 )
@@ -250,7 +251,10 @@ func (c *Config) savePodFile(cluster raft.ClusterID, members []raft.Member, foun
 	saved.Cluster, saved.Insecure, saved.Metrics.Listen, saved.Pod = cluster, c.Insecure, c.Metrics.Listen, Pod{}
 	saved.Members = c.withOthers(members)
 	saved.Members[0].Founder = founder
-	saved.TLS = c.TLSFor(saved.Members[0])
+	saved.TLS, saved.SecretFile = c.TLSFor(saved.Members[0]), ""
+	if c.SecretFile != "" {
+		saved.SecretFile = workdir.Absolute(c.resolvePath(c.SecretFile))
+	}
 	for i, m := range saved.Members { // Store relative paths, because the volume may be mounted elsewhere later.
 		if relative, err := filepath.Rel(filepath.Dir(path), m.Data); err == nil {
 			saved.Members[i].Data = relative

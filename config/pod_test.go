@@ -60,8 +60,7 @@ func TestPodRejectsSettingsThatCannotWork(t *testing.T) {
 		strings.Replace(plainPod, "{name}", "a", 1):           "could not find the others",
 		podID + strings.Replace(tlsPod, "client_", "# c_", 1): "pod.client_address: is missing",
 	} {
-		_, err := Parse(path, []byte(text))
-		require.ErrorContains(t, err, want, text)
+		require.ErrorContains(t, startRefusal(t, path, text), want, text)
 	}
 	c, err := Parse(path, []byte(plainPod))
 	require.NoError(t, err)

@@ -57,10 +57,6 @@ func (c *Config) checkRights() []error {
 		key   string
 		names []string
 	}{{"rights.read", c.Rights.Read}, {"rights.write", c.Rights.Write}, {"rights.admin", c.Rights.Admin}, {"rights.feed", c.Rights.namedInFeed()}} {
-		if len(list.names) > 0 && !c.TLS.Enabled() {
-			found = append(found, c.invalid(list.key, "needs TLS: without certificates, servers cannot distinguish "+
-				"clients; configure [tls]"))
-		}
 		for _, name := range list.names {
 			switch {
 			case strings.TrimSpace(name) == "" || strings.Contains(name, ","):

@@ -139,7 +139,7 @@ func TestFeedListKeepsItsMeaningInFilesAndAsText(t *testing.T) {
 	require.NoError(t, err)
 	require.False(t, c.Rights.Limited())
 	for line, message := range map[string]string{`feed = []`: "rights.feed: restricts nothing", `feed = ["one"]`: "rights.feed: needs TLS"} {
-		_, err = Parse("c.toml", []byte(threeMemberFile+"\n[rights]\n"+line))
+		err = startRefusal(t, "c.toml", threeMemberFile+"\n[rights]\n"+line)
 		require.ErrorContains(t, err, message)
 	}
 }
@@ -165,6 +165,6 @@ func TestRightsListsRoundTrip(t *testing.T) {
 		_, err := Parse("c.toml", []byte(strings.Split(text, "read = [")[0]+wrong))
 		require.ErrorContains(t, err, message, wrong)
 	}
-	_, err = Parse("c.toml", []byte(threeMemberFile+"\n[rights]\nwrite = [\"one\"]\n"))
+	err = startRefusal(t, "c.toml", threeMemberFile+"\n[rights]\nwrite = [\"one\"]\n")
 	require.ErrorContains(t, err, "rights.write: needs TLS")
 }

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/node/certs"
+	"github.com/oarlock/oarlock/internal/secret"
 	"github.com/oarlock/oarlock/internal/system/workdir"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
@@ -88,7 +90,7 @@ func ClientTLS(t TLS) (*tls.Config, error) {
 }
 
 // ClientDial returns a function for client.Options.Dial that connects with the TLS files of t. If t is empty, it
-// returns nil, and the client uses plain TCP.
+// uses the secret or token in the environment. Without that, it returns nil, and the client uses plain TCP.
 //
 // Renewed files take effect for new connections. If new files cannot be used, the old ones stay in use, and connection
 // errors mention the unusable files.
@@ -96,18 +98,18 @@ func ClientDial(t TLS) (func(ctx context.Context, address string) (net.Conn, err
 	return new(Config).ClientDial(t)
 }
 
-// ClientDial is like the package-level ClientDial, but uses the Network set by UseNetwork, if any.
+// ClientDial is like the package-level ClientDial, but uses the configuration's secret and Network, if any.
 func (c *Config) ClientDial(t TLS) (func(ctx context.Context, address string) (net.Conn, error), error) {
 	files, err := openClientTLS(t.pinned())
-	switch {
-	case err != nil:
-		return nil, err
-	case c.network != nil:
-		return files.Over(c.network.Dial), nil
-	case files != nil:
-		return files.Over(new(node.TCP).Dial), nil
+	var shared *secret.Secret
+	if t == (TLS{}) {
+		shared, err = c.clientSecret()
 	}
-	return nil, nil
+	if isDefault := files == nil && shared == nil && c.network == nil; err != nil || isDefault {
+		return nil, err
+	}
+	plain := cmp.Or[Network](c.network, new(node.TCP)).Dial
+	return shared.Over(files.Over(plain), c.Insecure), nil
 }
 
 // openClientTLS loads a client's TLS files from pinned paths. It returns nil if t is empty.

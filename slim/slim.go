@@ -19,8 +19,10 @@ import (
 	"fmt"
 	"net"
 
+	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/node/datadir"
+	"github.com/oarlock/oarlock/internal/secret"
 	"github.com/oarlock/oarlock/internal/system/workdir"
 	"github.com/oarlock/oarlock/persistentlog/seglog"
 	"github.com/oarlock/oarlock/raft"
@@ -33,14 +35,18 @@ type Options struct {
 	// Dir is a data directory created by Format. Only one running server may use it.
 	Dir string
 	// Listener accepts connections from other servers and from clients. The server owns it and closes it, even if Open
-	// fails. For TLS, wrap it with tls.NewListener and set Dial. Without TLS, anyone who can connect can read and write
-	// all data.
+	// fails. Without Secret, or a TLS listener and Dial of your own, anyone who can connect can read and write all data.
 	Listener net.Listener
 	// Address is the address at which other servers reach this one. Default: the address of Listener. Set it if
 	// Listener listens on all interfaces.
 	Address string
 	// Dial connects to another server. It defaults to TCP.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
+	// Secret is the line from `oarlock secret`, the same on all servers. It adds TLS to Listener and Dial. Default:
+	// $OARLOCK_SECRET or $OARLOCK_SECRET_FILE.
+	Secret client.Secret `json:"-" msgpack:"-"`
+	// Insecure lets a server with a secret also accept and open connections without TLS, while a cluster moves to the secret.
+	Insecure bool `json:",omitempty" msgpack:",omitempty"`
 	// Kinds names the state machines that this server can run as shards (see docs/build/shards.md).
 	Kinds map[string]statemachine.Kind
 	// Server holds all other options. Open fills in the fields Log, Snapshots and Transport.
@@ -58,7 +64,9 @@ func Format(dir string, cluster raft.ClusterID, id raft.ServerID) error {
 
 func (o Options) spec(cluster raft.ClusterID, id raft.ServerID) *node.Spec {
 	driver := node.SegmentsDriver(seglog.Options{CloseTimeout: o.Server.CloseTimeout})
+	shared, err := secret.FromOption(o.Secret)
 	return &node.Spec{
+		Secret: shared, Insecure: o.Insecure, Refusal: cmp.Or(err, shared.RefuseToken()),
 		Cluster: cluster, Self: node.Member{ID: id, Dir: datadir.Dir(workdir.Pin(o.Dir))}, Server: o.Server,
 		Log:     node.LogSpec{Kind: node.LogSegments, Drivers: map[string]node.LogDriver{node.LogSegments: driver}},
 		Invalid: func(_, format string, args ...any) error { return fmt.Errorf("slim: "+format, args...) },

@@ -1,6 +1,7 @@
 package slim
 
 import (
+	"errors"
 	"net"
 	"os"
 	"os/exec"
@@ -10,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/secret"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/persistentlog"
@@ -138,4 +140,27 @@ func TestSlimLinksNeitherPebbleNorTheConfigParser(t *testing.T) {
 		require.NotContains(t, strings.Split(string(out), "\n"), heavy)
 	}
 	require.Contains(t, strings.Split(string(out), "\n"), "github.com/oarlock/oarlock/persistentlog/seglog")
+}
+
+func TestSecretProtectsServersOfBothKindsOfStart(t *testing.T) {
+	slowtest.Mark(t)
+	line, ctx := client.Secret(secret.New()), testcluster.Context(t)
+	opened, run := testcluster.New[*Server](t), testcluster.New[*Node](t)
+	options := func(dir, address string, founders []raft.Member) Options {
+		listener, err := net.Listen("tcp", address)
+		require.NoError(t, err)
+		group := server.GroupOptions{ID: raft.DefaultGroup, StateMachine: kv.New(), Founders: founders}
+		return Options{Dir: dir, Listener: listener, Secret: line, Server: server.Options{Group: group}}
+	}
+	for id := raft.ServerID(1); id <= 2; id++ {
+		require.NoError(t, Format(opened.Dir(id), testCluster, id))
+		opened.Add(id)(Open(options(opened.Dir(id), opened.Address(id), opened.Members(2))))
+		run.Add(id)(Run(ctx, RunOptions{Cluster: testCluster, ID: id, Options: options(run.Dir(id), run.Address(id), nil)}, run.Members(2)...))
+	}
+	for _, addresses := range [][]string{opened.RunningAddresses(), run.RunningAddresses()} {
+		c, err := client.New(client.Options{Servers: addresses, Secret: line})
+		require.NoError(t, err)
+		_, err = c.Propose(ctx, kv.Put([]byte("oar"), []byte("lock")))
+		require.NoError(t, errors.Join(err, c.Close()))
+	}
 }

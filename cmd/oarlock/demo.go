@@ -10,6 +10,7 @@ import (
 
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/demo"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/secret"
 )
 
 func newDemo() *cobra.Command {
@@ -103,6 +104,10 @@ func runDemo(o *demo.Options, run func(context.Context, demo.Options) error) fun
 	return func(c *cobra.Command, _ []string) error {
 		if o.Keys < 1 || o.Writers < 1 {
 			return withCode(exitUsage, fmt.Errorf("--keys (%d) and --writers (%d) must be positive", o.Keys, o.Writers))
+		}
+		// The user's secret or token is for another cluster.
+		if err := errors.Join(os.Unsetenv(secret.Variable), os.Unsetenv(secret.FileVariable)); err != nil {
+			return err
 		}
 		o.Output = os.Stdout
 		o.Format = func(c *config.Config) error {

@@ -28,7 +28,8 @@ func newJoin() *cobra.Command {
 			"id, the members and the shared settings, such as [rights], and creates CONFIG, whose directory must exist.\n" +
 			"It marks each setting that it has copied. If you set such a key again in CONFIG, your line wins.\n\n" +
 			"If your program creates the cluster in code, call its Join function instead of this command.\n\n" +
-			"With TLS, --from must be the client_address of a running server. --server-certificate, --server-key and\n" +
+			"If the cluster has a secret, set $OARLOCK_SECRET for this command and for the new server.\n\n" +
+			"With certificates, --from must be the client_address of a running server. --server-certificate, --server-key and\n" +
 			"--server-authorities specify the new server's TLS files. The command also uses these files to connect to\n" +
 			"the running server, unless you pass --tls-certificate, --tls-key and --tls-authorities.",
 	}, func(_ *cobra.Command, path string, rest []string) error { return runJoin(path, rest[0], r, asJSON) })

@@ -65,7 +65,7 @@ func newRoot() *cobra.Command {
 			root.AddCommand(c)
 		}
 	}
-	addTask("Start servers", withTimeout(newInit()), newJoin(), newNode(), newBootstrap(), newCluster(), newCerts(), newDemo())
+	addTask("Start servers", withTimeout(newInit()), newJoin(), newSecret(), newNode(), newBootstrap(), newCluster(), newCerts(), newDemo())
 	addTask("Use the key-value store", newKV(), newLock())
 	addTask("Check a cluster", newStatus(), newVerify(), newLog(), newVersion())
 	addTask("Maintain a cluster", newMember(), newLeader(), newUpgrade(), newSnapshot())

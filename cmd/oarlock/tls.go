@@ -29,7 +29,7 @@ func addTLSFlags(c *cobra.Command) {
 	f.StringVar(&clientTLS.Authorities, "tls-authorities", "", "certificate authorities that signed the servers' certificates (PEM file)")
 }
 
-// newDialer returns the function with which clients connect to the servers of conf: plain TCP, or TLS with clientTLS.
+// newDialer returns the function with which clients connect to the servers of conf: with clientTLS, a secret or neither.
 func newDialer(conf *config.Config) (func(context.Context, string) (net.Conn, error), error) {
 	return newDialerWith(conf, clientTLS)
 }

@@ -58,6 +58,7 @@ func (o Options) start(c *config.Config, addresses ...string) (_ *node.Node, err
 	n, err := node.Start(spec, o.Node, addresses...)
 	if err == nil && c.Log.Kind != config.LogMemory {
 		n.Server().SetProblem("profile", o.saveProfile(profile)) // Only report a failure, so that a server with a full disk can still start.
+		n.Server().SetProblem("saved insecure", o.forgetInsecure(spec))
 	}
 	return n, err
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/node/datadir"
+	"github.com/oarlock/oarlock/internal/secret"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -31,6 +32,7 @@ type Options struct {
 	Dir, Address, Listen, ClientAddress string
 	TLS                                 config.TLS
 	Insecure, ReplaceDisk, NoBootstrap  bool
+	Secret                              secret.Text
 	InitialBackup                       string
 	Until                               archive.Point // the state of InitialBackup to restore
 	UntilText                           string        // Until as the operator has written it, which may be an age
@@ -206,7 +208,10 @@ func (o Options) apply(c *config.Config) error {
 	if m := &c.Members[at]; o.Listener != nil && c.TLS.Enabled() && m.ClientAddress == "" {
 		m.ClientAddress = m.Address
 	}
-	return errors.Join(o.file.locate(c.Validate()), o.checkListener(c))
+	if err := cmp.Or(o.applySecret(c), o.file.locate(c.Validate())); err != nil {
+		return err
+	}
+	return o.checkProtection(c)
 }
 
 // absolutePaths makes the paths absolute. The configuration file would resolve relative ones against the data directory.

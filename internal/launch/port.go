@@ -18,20 +18,21 @@ func (o Options) spec(c *config.Config) (*node.Spec, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := o.checkListener(c); err != nil {
+	if err := o.checkListener(spec); err != nil {
 		return nil, err
 	}
 	spec.OpensState = spec.OpensState || o.Node.OpenMachine != nil
 	return spec, spec.UsePort(o.Listener, o.Dial)
 }
 
-// checkListener refuses a TCP listener that other machines can reach, unless TLS is configured or Insecure is set.
-func (o Options) checkListener(c *config.Config) error {
-	if o.Listener == nil || c.TLS.Enabled() || c.Insecure {
+// checkListener refuses a TCP listener that other machines can reach, unless there is TLS or Insecure is set.
+func (o Options) checkListener(spec *node.Spec) error {
+	if o.Listener == nil || spec.AdmitsOtherMachines() {
 		return nil
 	}
 	if address, ok := o.Listener.Addr().(*net.TCPAddr); ok && !address.IP.IsLoopback() {
-		return fmt.Errorf("oarlock: other machines can reach Options.Listener at %s, but there is no TLS: configure TLS, or set "+
+		return fmt.Errorf("oarlock: other machines can reach Options.Listener at %s, but there is no TLS: give every server the "+
+			"line from `oarlock secret` as $OARLOCK_SECRET, configure TLS, or set "+
 			"Options.Insecure (cluster.insecure) if everyone on that network is allowed to read and write all data", address)
 	}
 	return nil

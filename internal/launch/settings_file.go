@@ -23,7 +23,7 @@ import (
 const fileBytesMax = 1 << 20
 
 // pathKeys are the keys whose relative paths start at the file's directory.
-var pathKeys = []string{"tls.certificate", "tls.key", "tls.authorities", "archive.directory", "start.from_backup"}
+var pathKeys = []string{secretFileKey, "tls.certificate", "tls.key", "tls.authorities", "archive.directory", "start.from_backup"}
 
 // settingsFile is the operator's file, whose keys win over the program's options (design/node.md#settings). The zero
 // value stands for no file.

@@ -94,7 +94,7 @@ func newServerRun(s *server.Server, opened *Server, closeServer func() error) *s
 // Start opens the member's server from its existing store. It does not wait for a leader. The node looks for the other
 // servers at the given client addresses too. A pod first waits until its volume has a store.
 func Start(spec *Spec, o Options, addresses ...string) (_ *Node, err error) {
-	if err := CheckWitness(spec, o); err != nil {
+	if err := cmp.Or(spec.Refusal, CheckWitness(spec, o)); err != nil {
 		return nil, err
 	}
 	o = o.forRole()

@@ -71,7 +71,7 @@ func (s *Server) findsOldCluster(ctx context.Context, address string, old raft.C
 	if keptName {
 		return false // ServesCluster compares only the name, so it would take a server of this cluster for an old one.
 	}
-	return ServesCluster(ctx, s.spec.network(), address, old, s.spec.ServerTLS != nil)
+	return ServesCluster(ctx, s.spec.network(), address, old, s.spec.requiresTLS())
 }
 
 // noteServers adds the members' addresses to those of a datadir.OldCluster.

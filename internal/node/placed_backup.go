@@ -140,7 +140,7 @@ func (s *Spec) requireNoOtherCluster(ctx context.Context, p *placedBackup) error
 	})
 	for _, a := range probe(ctx, dial, unlisted, s.Cluster) {
 		// A server refuses the probe if it has another name, or does not accept this server's certificate.
-		refuses := a.Err != nil && ServesCluster(ctx, s.network(), a.Address, p.cluster, s.ServerTLS != nil)
+		refuses := a.Err != nil && ServesCluster(ctx, s.network(), a.Address, p.cluster, s.requiresTLS())
 		// A server that lists this one begins no cluster without asking it.
 		listsThis := slices.Contains(a.List.Members, wire.ClientAddress{ID: uint64(s.Self.ID), Address: s.Self.Address})
 		switch {

@@ -52,18 +52,18 @@ func (s *Server) openTransport(log persistentlog.PersistentLog, logger *slog.Log
 	}
 	options := TransportOptions(spec, identity.Store)
 	options.Logger = spec.componentLogger(logger, "tcp")
-	var files *certs.Files
 	if spec.ServerTLS == nil || spec.List != nil {
 		options.Clients = s.serveClient
 	}
-	if spec.ServerTLS != nil {
-		if files, err = spec.ServerTLS(); err != nil {
-			return nil, err
-		}
+	files, err := spec.serverCredentials()
+	if err != nil {
+		return nil, err
+	}
+	if files != nil {
 		s.certificates = &certs.Watcher{Files: files, Logger: s.logger}
 	}
 	settings, onePort := files.ForServers(), spec.Self.ClientAddress == spec.Self.Address
-	if files != nil && onePort { // TLS accepts client certificates here too, so AdmitServer must verify servers.
+	if files != nil && onePort || spec.Secret != nil { // TLS accepts client certificates here too, so AdmitServer must verify servers.
 		settings, options.Clients, options.AdmitServer = files.ForClients(), s.serveClient, files.RequireServer
 	}
 	if spec.waiting { // Servers that have formatted their stores already dial this one, which is no problem.
@@ -72,7 +72,7 @@ func (s *Server) openTransport(log persistentlog.PersistentLog, logger *slog.Log
 	if files != nil || spec.Network != nil {
 		options.Dial = files.Over(spec.network().Dial)
 	}
-	if own, ok := spec.Network.(*Listening); ok {
+	if own, ok := spec.Network.(*Listening); ok && files == nil {
 		options.Dial = own.DialFunc
 	}
 	if options.Listener, err = s.listen(spec.lent, cmp.Or(spec.Self.Listen, spec.Self.Address), files, allowSlowHandshakes(settings)); err != nil {

@@ -27,6 +27,7 @@ class NodeOptionsStruct(SizedStruct):
         ),
         ("settings", POINTER(c_char_p)),
         *struct_fields("setting_count size, name text, tags texts, tag_count size, initial_backup text, settings_file text"),
+        *struct_fields("secret text"),
     ]
 
 

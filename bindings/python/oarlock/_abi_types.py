@@ -61,7 +61,7 @@ class ClientOptions(SizedStruct):
     _fields_ = struct_fields(
         "struct_size u32, flags u32, servers text, group u64, outstanding_max u32, reserved u32, "
         "outstanding_bytes_max u64, response_bytes_max u64, dial_timeout i64, silence_max i64, backoff_min i64, "
-        "backoff_max i64, close_timeout i64, waiting_bytes_max u64, cluster text"
+        "backoff_max i64, close_timeout i64, waiting_bytes_max u64, cluster text, secret text"
     )
 
 

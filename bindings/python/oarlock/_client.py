@@ -80,7 +80,10 @@ class Client(AdminCaller):
     Unless the client is sessionless, the limit for proposals is rounded up to a multiple of 256, is at most 4096, and
     is 256 while the group is at level 0 of oarlock's rules.
 
-    With TLS, the client needs a certificate: set ``config["tls.certificate"]`` and ``config["tls.key"]``. If you renew
+    ``secret`` is a token from ``oarlock secret --client NAME``. The default is the variable OARLOCK_SECRET or
+    OARLOCK_SECRET_FILE.
+
+    With certificates, the client needs its own: set ``config["tls.certificate"]`` and ``config["tls.key"]``. If you renew
     these files, the client uses the new ones for its next connection.
 
     With ``cluster``, the cluster's name or id, the client refuses the servers of other clusters. Without it, the client
@@ -110,6 +113,7 @@ class Client(AdminCaller):
         waiting_bytes_max: int = 0,
         group: int = 0,
         cluster: Optional[str] = None,
+        secret: str = "",
     ) -> None:
         def duration(seconds: Optional[float]) -> int:
             return 0 if seconds is None else to_nanoseconds(seconds)
@@ -130,6 +134,7 @@ class Client(AdminCaller):
             waiting_bytes_max=waiting_bytes_max,
             group=group,
             cluster=None if cluster is None else _abi.checked_text(cluster, "cluster"),
+            secret=_abi.checked_text(secret, "secret") or None,
         )
         loaded = None if config is None else as_config(config)
         number = _abi.call_for_handle(_abi.library().client_open, None if loaded is None else loaded.handle, _abi.byref(options))

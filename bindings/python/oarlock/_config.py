@@ -143,7 +143,7 @@ class NodeOptions:
 
     With ``cluster`` and ``members``, the same options serve every start, including the first::
 
-        oarlock.NodeOptions("data", cluster="shop", members={1: "a:7101", 2: "b:7101", 3: "c:7101"}, insecure=True)
+        oarlock.NodeOptions("data", cluster="shop", members={1: "a:7101", 2: "b:7101", 3: "c:7101"})
 
     Without ``members``, the first start is ``Node.create``, ``join`` or ``create_from_backup``. These need ``cluster``
     and ``address``, and record the options in the data directory. ``start`` then needs only ``data_dir``.
@@ -161,7 +161,7 @@ class NodeOptions:
     """The host:port at which clients connect instead of ``address``. Required with TLS, unless ``members`` is set."""
     tls: Optional[TLS] = None
     insecure: bool = False
-    """Whether to accept connections from other machines without TLS."""
+    """Whether to accept connections from other machines without TLS, even beside a secret."""
     settings: Mapping[str, Union[str, int, bool]] = field(default_factory=dict)
     """Values for other keys of the cluster file, such as ``{"log.repair": True}``."""
     default_group_only: bool = False
@@ -189,6 +189,9 @@ class NodeOptions:
     settings_file: Optional[Path] = None
     """The operator's file, whose keys win over these options, so that TLS, a new disk or a restore need no change of the
     program. It requires ``members``. Once a server has started with a file, it refuses to start without one."""
+    secret: str = field(default="", repr=False)
+    """The line from ``oarlock secret``, the same on all servers. It gives TLS without certificates, and is never saved. The
+    default is the setting ``cluster.secret_file``, or else the variable OARLOCK_SECRET or OARLOCK_SECRET_FILE."""
 
     def __post_init__(self) -> None:
         if self.members is None and self.settings_file is not None:
@@ -222,7 +225,7 @@ def open_server(config: Union[Config, NodeOptions, Path], server_id: int, option
         return _abi.call_for_handle(_abi.library().server_open, loaded.handle, server_id, _abi.byref(options))
     texts = {
         name: _abi.checked_text(getattr(config, name), name) or None
-        for name in ("cluster", "address", "listen", "client_address")
+        for name in ("cluster", "address", "listen", "client_address", "secret")
     }
     if config.tls is not None:
         texts.update({f"tls_{name}": path_bytes(path) for name, path in config.tls._asdict().items()})

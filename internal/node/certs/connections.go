@@ -48,6 +48,9 @@ func (f *Files) Listen(plain net.Listener, settings *tls.Config) net.Listener {
 	if f == nil {
 		return plain
 	}
+	if f.orPlain {
+		return eitherListener{plain, f.revoked, settings}
+	}
 	return tls.NewListener(revocableListener{plain, f.revoked}, settings)
 }
 
@@ -81,6 +84,9 @@ func (f *Files) withRenewals(settings *tls.Config) *tls.Config {
 func (f *Files) Over(plain Dial) Dial {
 	if f == nil {
 		return plain
+	}
+	if f.secret != nil {
+		return f.secret.Over(plain, f.orPlain)
 	}
 	return func(ctx context.Context, address string) (net.Conn, error) {
 		conn, err := dialTLS(ctx, plain, address, f.latest().dial, f.revoked)
@@ -150,8 +156,13 @@ func PresentsServerCertificate(ctx context.Context, dial Dial, address string, c
 // RequireServer returns an error unless conn, which a listener from Listen has accepted, comes from one of the cluster's servers.
 func (f *Files) RequireServer(conn net.Conn) error {
 	secure := findTLS(conn)
-	if secure == nil {
+	switch {
+	case secure == nil && f.orPlain:
+		return nil
+	case secure == nil:
 		return errors.New("the connection does not use TLS")
+	case f.secret != nil:
+		return f.requireSecret(secure.ConnectionState().PeerCertificates[0])
 	}
 	return verifyPeer(secure.ConnectionState(), f.owner.Cluster)
 }

@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/secret"
 	"github.com/oarlock/oarlock/internal/text/smallfile"
 )
 
@@ -60,6 +61,8 @@ type Files struct {
 
 	active  atomic.Pointer[credentials]
 	revoked *revocations
+	secret  *secret.Secret // replaces the certificate and the authorities; nil unless the value comes from OfSecret
+	orPlain bool           // see OfSecret
 
 	readMu      sync.Mutex // held while the files are read; guards the fields below
 	pairFiles   fileSet

@@ -15,7 +15,7 @@ func (f *Files) Notes() []string {
 		return nil
 	}
 	active := f.active.Load()
-	notes := []string{active.pair.skipped, active.trust.skipped, f.revoked.current().doubt, f.revoked.fileNameNote()}
+	notes := []string{active.pair.skipped, active.trust.skipped, f.revoked.current().doubt, f.revoked.fileNameNote(), f.rotationNote()}
 	return slices.DeleteFunc(notes, func(note string) bool { return note == "" })
 }
 

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/oarlock/oarlock/internal/secret"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
@@ -20,6 +21,8 @@ type Authorizer struct {
 	// Feed lists the clients that may read the feed, provided that they have the read right. Admin clients always may. If
 	// Feed is nil, the read right is enough.
 	Feed []string
+	// Secret identifies the servers of a cluster that has no certificates. It is nil otherwise.
+	Secret *secret.Secret
 }
 
 // Notes returns warnings about the configured rights, to be shown in the server's status.
@@ -31,25 +34,29 @@ func (a *Authorizer) Notes() []string {
 		`list the clients that need the feed there, or "*" for all`}
 }
 
-// Authorize implements server.Authorizer. Rights can only be configured together with TLS, so a connection without TLS
-// comes from the server's own process and has full access.
+// Authorize implements server.Authorizer. A connection without TLS has full access if it comes from the server's own
+// process, and none if it comes over TCP.
 func (a *Authorizer) Authorize(conn net.Conn) server.Client {
 	secure := findTLS(conn)
-	if secure == nil {
+	if _, overTCP := conn.RemoteAddr().(*net.TCPAddr); secure == nil && !overTCP {
 		return server.Client{Right: server.RightAdmin}
 	}
-	chain := secure.ConnectionState().PeerCertificates
-	if len(chain) == 0 {
+	if secure == nil || len(secure.ConnectionState().PeerCertificates) == 0 {
 		return server.Client{Right: server.RightNone}
 	}
-	if verifyServerURI(chain[0], a.Cluster) == nil {
+	chain := secure.ConnectionState().PeerCertificates
+	if verifyServerURI(chain[0], a.Cluster) == nil || a.Secret.IsServer(chain[0]) {
 		// Give servers full access. Restricting a server would protect nothing: as leader, it can write anything to the log.
 		return server.Client{Name: describe(chain[0]), Right: server.RightAdmin}
 	}
 	names := clientNames(chain[0])
 	right := a.highestRight(names)
+	credential := "the certificate of "
+	if a.Secret != nil {
+		credential = "the token of "
+	}
 	return server.Client{
-		Name: "the certificate of " + quoteNames(names), Right: right,
+		Name: credential + quoteNames(names), Right: right,
 		NoFeed: a.Feed != nil && right != server.RightAdmin && !matches(a.Feed, names),
 	}
 }

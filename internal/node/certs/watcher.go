@@ -74,6 +74,10 @@ func (w *Watcher) Check() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	f := w.Files
+	if f.secret != nil {
+		w.checkSecret()
+		return
+	}
 	f.readMu.Lock()
 	f.reload()
 	active, now, rejected := f.active.Load(), f.now(), f.rejectedRenewals(renewalGrace)

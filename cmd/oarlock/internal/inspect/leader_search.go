@@ -13,6 +13,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/secret"
 	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/system/dialer"
 	"github.com/oarlock/oarlock/internal/text/shell"
@@ -184,7 +185,7 @@ func (o *LeaderSearch) IsHopeless() bool { return o.conflict != nil || o.refuses
 // refusesClient reports whether err means that a running server denies a request, or rejects the client's certificate.
 func refusesClient(err error) bool {
 	var alert *net.OpError
-	return errors.Is(err, client.ErrDenied) || errors.As(err, &alert) && alert.Op == "remote error"
+	return errors.Is(err, client.ErrDenied) || errors.Is(err, secret.ErrOther) || errors.As(err, &alert) && alert.Op == "remote error"
 }
 
 // explainNoLeader returns an error that says, as far as the answers show, why there is no leader.

@@ -163,7 +163,7 @@ func (r *Request) createConfig() (*config.Config, configEdit, error) {
 	if err := r.applyTLS(conf, m); err != nil {
 		return nil, file, err
 	}
-	if err := conf.Validate(); err != nil {
+	if err := cmp.Or(conf.Validate(), checkProtection(conf, m)); err != nil {
 		return nil, file, usage(err)
 	}
 	conf, file.notes = r.withSharedSettings(conf)

@@ -6,12 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"path/filepath"
 	"syscall"
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/secret"
 	"github.com/oarlock/oarlock/internal/system/errno"
 )
 
@@ -27,16 +27,12 @@ func completeTLS(files, from config.TLS) config.TLS {
 	return files
 }
 
-// applyTLS writes the TLS settings into a new configuration, with paths relative to the file's directory. Without TLS,
-// it sets cluster.insecure if another member has a non-loopback address, because that member must already have this
-// setting.
+// applyTLS writes the TLS settings into a new configuration, with paths relative to the file's directory. It sets
+// cluster.insecure only on request.
 func (r *Request) applyTLS(conf *config.Config, m config.Member) error {
 	conf.TLS = completeTLS(r.ServerTLS, r.ClientTLS)
 	if !conf.TLS.Enabled() {
 		conf.Insecure = r.Insecure
-		for _, other := range conf.Members {
-			conf.Insecure = conf.Insecure || other.ID != m.ID && !isLoopback(other.Address)
-		}
 		return nil
 	}
 	if _, _, _, err := conf.ServerTLS(m); err != nil {
@@ -96,10 +92,14 @@ func relativeToConfig(path, name string) (string, error) {
 	return full, nil
 }
 
-func isLoopback(address string) bool {
-	host, _, err := net.SplitHostPort(address)
-	ip := net.ParseIP(host)
-	return err == nil && (host == "localhost" || ip != nil && ip.IsLoopback())
+// checkProtection refuses a new configuration with which the server would not start. A token shows that the cluster has a
+// secret, which the server can get later.
+func checkProtection(conf *config.Config, m config.Member) error {
+	spec, err := conf.InternalSpec(m.ID)
+	if err != nil || spec.Refusal == nil || errors.Is(spec.Refusal, secret.ErrToken) {
+		return err
+	}
+	return fmt.Errorf("%w; the flag --insecure sets that key", spec.Refusal)
 }
 
 // explainTLS adds advice to a connection error that suggests that only one side uses TLS.
@@ -107,12 +107,12 @@ func (r *Request) explainTLS(err error) error {
 	var plain tls.RecordHeaderError
 	ended := errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errno.Is(err, syscall.ECONNRESET)
 	switch {
-	case errors.As(err, &plain):
+	case r.ClientTLS.Enabled() && errors.As(err, &plain):
 		return fmt.Errorf("%w; the server does not use TLS: leave out the TLS files", err)
 	case r.ClientTLS.Enabled() && ended:
 		return fmt.Errorf("%w; with TLS, use the server's client_address", err)
 	case !r.ClientTLS.Enabled() && (ended || errors.Is(err, client.ErrMalformed)):
-		return fmt.Errorf("%w; if the cluster uses TLS, specify the new server's TLS files with %s", err, serverFileFlags)
+		return fmt.Errorf("%w; if the cluster uses TLS, set $%s, or specify the new server's TLS files with %s", err, secret.Variable, serverFileFlags)
 	}
 	return err
 }

@@ -23,15 +23,11 @@ func TestJoinWritesTheTLSSettingsIntoANewConfig(t *testing.T) {
 
 	conf := members("10.0.0.1:7101")
 	require.NoError(t, (&Request{Path: path}).applyTLS(conf, conf.Members[1]))
-	require.True(t, conf.Insecure, "the cluster answered without TLS other machines can reach")
-	require.NoError(t, conf.Validate())
-
-	conf = members("127.0.0.1:7101")
-	require.NoError(t, (&Request{Path: path}).applyTLS(conf, conf.Members[1]))
 	require.False(t, conf.Insecure, "nobody has said that the network may read everything")
-	require.ErrorContains(t, conf.Validate(), "other machines can reach")
+	require.ErrorContains(t, checkProtection(conf, conf.Members[1]), "other machines can reach")
 	require.NoError(t, (&Request{Path: path, Insecure: true}).applyTLS(conf, conf.Members[1]))
 	require.True(t, conf.Insecure)
+	require.NoError(t, checkProtection(conf, conf.Members[1]))
 
 	conf = members("10.0.0.1:7101")
 	s.Issue("two", config.ServerURI(conf.Cluster))

@@ -1,0 +1,191 @@
+package main
+
+import (
+	"context"
+	"encoding/base64"
+	"fmt"
+	"io/fs"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/node"
+	"github.com/oarlock/oarlock/internal/secret"
+	"github.com/oarlock/oarlock/internal/slowtest"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// holder runs commands with a secret or a token in the environment.
+type holder struct {
+	t    *testing.T
+	line string
+}
+
+func newHolder(t *testing.T) holder {
+	return holder{t, strings.TrimSpace(oarlock(t, "secret").succeeds(t))}
+}
+
+func (h holder) variable() string { return secret.Variable + "=" + h.line }
+
+func (h holder) run(args ...string) commandResult {
+	h.t.Helper()
+	return oarlockWith(h.t, []string{h.variable()}, args...)
+}
+
+func (h holder) token(name string) holder {
+	return holder{h.t, strings.TrimSpace(h.run("secret", "--client", name).succeeds(h.t))}
+}
+
+func (h holder) start(args ...string) *testNode {
+	return runUntilTestEnds(h.t, exec.Command(binary, args...), h.variable(), "OARLOCK_LOG=debug")
+}
+
+func TestServerOnANetworkStartsNeitherWithoutTheSecretNorWithAToken(t *testing.T) {
+	t.Parallel()
+	path := writeEditedConfig(t, `"127.0.0.1:4502"`, `"192.0.2.7:4502"`)
+	oarlock(t, "node", path, "1").fails(t, exitServerConfig, path+":", "there is no TLS", "`oarlock secret`", "cluster.insecure = true")
+	token := newHolder(t).token("app")
+	token.run("node", path, "1").fails(t, exitServerConfig, `$OARLOCK_SECRET is the token of "app"`)
+	token.run("secret", "--client", "admin").fails(t, exitUsage, "cannot stand in for the secret")
+	holder{t, "password"}.run("node", path, "1").fails(t, exitServerConfig, "cannot be a password")
+	oarlock(t, "secret", "--client", "app").fails(t, exitUsage, "needs the servers' secret")
+}
+
+func TestCommandsNameTheCauseOfARefusal(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	c, servers, other := newListCluster(t, "shop", 2), newHolder(t), newHolder(t)
+	address := c.members[len("1@"):strings.Index(c.members, ",")]
+	first := servers.start(c.args(1, "--set", "rights.write=app")...)
+	wrong := other.start(c.args(2)...)
+	first.awaitLog("has another secret")
+	wrong.awaitLog("has another secret")
+	require.NoDirExists(t, filepath.Join(c.data(1), "log"), "a peer with another secret is not an empty one")
+	wrong.kill()
+	servers.start(c.args(2, "--set", "rights.write=app")...)
+	servers.run("member", "wait", address).succeeds(t)
+
+	app := servers.token("app")
+	app.run("kv", "put", "-c", address, "k", "v").succeeds(t)
+	app.run("backup", address, filepath.Join(t.TempDir(), "b")).fails(t, exitFailed, `the token of "app" has only the right to write`)
+	for _, target := range []string{address, c.config(1)} {
+		for _, stranger := range []holder{other, other.token("app")} {
+			result := stranger.run("status", target)
+			require.NotZero(t, result.code)
+			require.Contains(t, result.stdout+result.stderr, "the server has another secret", target)
+		}
+	}
+	oarlock(t, "kv", "get", "-c", address, "k", "--timeout", "1s").fails(t, exitNoResult, "$OARLOCK_SECRET")
+
+	require.NoError(t, os.WriteFile(filepath.Join(c.data(1), "revoked"), []byte("app\n"), 0o600))
+	app.run("member", "wait", address).fails(t, exitFailed, "refuses this client")
+}
+
+func TestSecretAppearsInNoOutputAndNoFile(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	c, servers := newListCluster(t, "shop", 1), newHolder(t)
+	address, joined := c.members[len("1@"):], filepath.Join(c.dir, "joined.toml")
+	nodes := []*testNode{servers.start(c.args(1, "--set", "archive.directory="+filepath.Join(c.dir, "archive"))...)}
+	admin := servers.token("admin")
+	seen := make(map[string]string)
+	run := func(args ...string) {
+		result := admin.run(args...)
+		result.succeeds(t)
+		seen[strings.Join(args, " ")] = result.stdout + result.stderr
+	}
+	run("member", "wait", address)
+	run("kv", "put", "-c", address, "k", "v")
+	run("join", joined, "2", "--from", address, "--address", unusedAddress(t), "--data", "2")
+	nodes = append(nodes, servers.start("node", joined, "2"))
+	nodes[1].awaitLog("secret in use")
+	run("member", "add", joined, "2")
+	run("backup", address, filepath.Join(c.dir, "all.backup"))
+	run("member", "list", address, "--json")
+	seen["status"] = admin.run("status", address, "--json").stdout
+	require.Contains(t, seen["status"], address)
+	for i, n := range nodes {
+		require.Zero(t, n.terminate())
+		seen[fmt.Sprint("server ", i+1)] = n.cmd.String() + n.log.String()
+	}
+	require.NoError(t, filepath.WalkDir(c.dir, func(path string, entry fs.DirEntry, err error) error {
+		if err != nil || !entry.Type().IsRegular() {
+			return err
+		}
+		content, err := os.ReadFile(path)
+		seen[path] = string(content)
+		return err
+	}))
+	require.NotContains(t, seen[joined], "\ninsecure")
+	for _, encoded := range []string{servers.line[len("oarlock-secret-"):], admin.line[len("oarlock-token-admin-"):]} {
+		decoded, err := base64.RawURLEncoding.DecodeString(encoded)
+		require.NoError(t, err)
+		for where, text := range seen {
+			require.False(t, strings.Contains(text, encoded[:16]) || strings.Contains(text, string(decoded[:16])), where)
+		}
+	}
+}
+
+func TestPlainServersOfTheLastReleaseReachTheSecretAndRotateItWithoutAFailedWrite(t *testing.T) {
+	slowtest.Mark(t)
+	forLastRelease(t, func(t *testing.T, version string) {
+		release := releasedBinary(t, version)
+		m := &mixedCluster{testCluster: releasedCluster(t, release, 3)}
+		for id := raft.ServerID(1); id <= 3; id++ {
+			m.startAs(id, release)
+		}
+		m.awaitFinalized()
+		var ofClients atomic.Pointer[secret.Secret]
+		load, kept := m.startWriters(m.connect(func(o *client.Options) {
+			o.Dial = func(ctx context.Context, address string) (net.Conn, error) {
+				return ofClients.Load().Over(new(node.TCP).Dial, false)(ctx, address)
+			}
+		}))
+		// restartAll stops each server as leader, so that the clients must connect anew.
+		restartAll := func(servers, operator holder, insecure bool) {
+			conf, err := config.Load(m.path)
+			require.NoError(t, err)
+			conf.Insecure = insecure
+			require.NoError(t, os.Remove(m.path))
+			require.NoError(t, conf.Write(m.path))
+			for id := raft.ServerID(1); id <= 3; id++ {
+				eventually(t, "the transfer succeeds", func() error {
+					if result := operator.run("leader", "transfer", m.path, formatID(id)); result.code != 0 {
+						return fmt.Errorf("status %d: %s", result.code, result.stderr)
+					}
+					return nil
+				})
+				require.Zero(t, m.nodes[id].terminate())
+				m.nodes[id] = servers.start("node", m.path, formatID(id))
+				operator.run("member", "wait", m.path).succeeds(t)
+				m.awaitMoreWrites(load)
+			}
+		}
+		moveClients := func(token holder) {
+			parsed, err := secret.Parse(token.line, "the token")
+			require.NoError(t, err)
+			ofClients.Store(parsed)
+		}
+		old, fresh := newHolder(t), newHolder(t)
+		restartAll(old, old, true)
+		require.Contains(t, old.run("status", m.path).stdout, "cluster.insecure still lets anyone connect")
+		moveClients(old.token("app"))
+		restartAll(old, old, false)
+		require.NotContains(t, old.run("status", m.path).succeeds(t), "insecure")
+		require.NotZero(t, oarlock(t, "kv", "get", "-c", m.path, "k", "--timeout", "300ms").code)
+
+		restartAll(holder{t, fresh.line + "," + old.line}, old, false)
+		moveClients(fresh.token("app"))
+		restartAll(fresh, fresh, false)
+		kept()
+		old.token("app").run("member", "wait", m.path).fails(t, exitFailed, "has another secret")
+	})
+}

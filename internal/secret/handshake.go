@@ -1,0 +1,133 @@
+package secret
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"errors"
+	"fmt"
+	"net"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/system/progress"
+	"github.com/oarlock/oarlock/internal/wire"
+)
+
+// serversName is the common name of the servers' certificate. No client can have it, because of the space.
+const serversName = "oarlock server"
+
+// ErrOther reports that the two sides of a connection have no secret in common.
+var ErrOther = errors.New("the server has another secret")
+
+// Dial opens a connection to an address. It returns when ctx is done.
+type Dial = func(ctx context.Context, address string) (net.Conn, error)
+
+// sign returns a certificate for the key of v. It never expires (RFC 5280, section 4.1.2.5).
+func (v value) sign(uris []*url.URL) (tls.Certificate, error) {
+	template := &x509.Certificate{
+		Subject: pkix.Name{CommonName: v.name}, URIs: uris,
+		NotBefore: time.Unix(0, 0), NotAfter: time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC),
+	}
+	der, err := x509.CreateCertificate(rand.Reader, template, template, v.key.Public(), v.key)
+	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: v.key}, err
+}
+
+// indexOfServer returns the index of the value whose servers have the certificate's key, or -1.
+func (s *Secret) indexOfServer(c *x509.Certificate) int {
+	return slices.IndexFunc(s.values, func(v value) bool { return v.servers.Equal(c.PublicKey) })
+}
+
+// IsServer reports whether a certificate has the servers' key. s may be nil.
+func (s *Secret) IsServer(c *x509.Certificate) bool { return s != nil && s.indexOfServer(c) >= 0 }
+
+// Accept returns the settings of a listener that admits servers and clients. Its certificate lists serverURI. After a
+// handshake, the peer is a server if IsServer says so. Otherwise its certificate's only name is the true one of its token.
+func (s *Secret) Accept(serverURI string) (*tls.Config, error) {
+	uri, err := url.Parse(serverURI)
+	if err := errors.Join(err, s.RefuseToken()); err != nil {
+		return nil, err
+	}
+	certificates, ids := make([]tls.Certificate, len(s.values)), s.IDs()
+	for i, v := range s.values {
+		if certificates[i], err = v.sign([]*url.URL{uri}); err != nil {
+			return nil, err
+		}
+	}
+	return &tls.Config{
+		MinVersion: tls.VersionTLS13, ClientAuth: tls.RequireAnyClientCert, SessionTicketsDisabled: true,
+		VerifyConnection: s.verifyCaller,
+		GetCertificate: func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+			for label := range strings.SplitSeq(hello.ServerName, ".") {
+				if i := slices.Index(ids, label); i >= 0 {
+					return &certificates[i], nil
+				}
+			}
+			return &certificates[0], nil // The caller can then tell that the secret differs, which an alert would not show.
+		},
+	}, nil
+}
+
+func (s *Secret) verifyCaller(state tls.ConnectionState) error {
+	c := state.PeerCertificates[0]
+	if s.IsServer(c) {
+		return nil
+	}
+	// The caller has signed the certificate itself, so it could choose any further name, and with it any right.
+	hasOneName := len(state.PeerCertificates) == 1 && len(c.Extensions) == 0 && clientName.MatchString(c.Subject.CommonName)
+	hasKeyOfName := slices.ContainsFunc(s.values, func(v value) bool { return publicOf(v.clientKey(c.Subject.CommonName)).Equal(c.PublicKey) })
+	if !hasOneName || !hasKeyOfName {
+		return errors.New("the caller has neither this cluster's secret nor one of its tokens")
+	}
+	return nil
+}
+
+// Over returns a Dial that adds TLS to the connections of plain. With orPlain, it dials again without TLS if the server does
+// not speak it. If s is nil, it returns plain.
+func (s *Secret) Over(plain Dial, orPlain bool) Dial {
+	if s == nil {
+		return plain
+	}
+	serverName := strings.Join(append(s.IDs(), "oarlock"), ".")
+	return func(ctx context.Context, address string) (net.Conn, error) {
+		raw, err := plain(ctx, address)
+		if err != nil {
+			return nil, err
+		}
+		progress.Note(ctx)
+		conn := tls.Client(raw, s.callSettings(serverName))
+		if err = conn.HandshakeContext(ctx); err == nil {
+			return conn, nil
+		}
+		_ = raw.Close() // Nothing was sent that a failed close could lose.
+		_, isPlain := errors.AsType[tls.RecordHeaderError](err)
+		switch {
+		case isPlain && orPlain:
+			return plain(ctx, address)
+		case isPlain:
+			return nil, fmt.Errorf("the server has no secret, but this side has one from %s; give the server the secret, "+
+				"or connect without it: %w", s.source, err)
+		}
+		return nil, err
+	}
+}
+
+// callSettings returns the settings for one handshake, in which the caller answers with its key for the server's secret.
+func (s *Secret) callSettings(serverName string) *tls.Config {
+	shared := 0
+	return &tls.Config{
+		MinVersion: tls.VersionTLS13, ServerName: serverName, NextProtos: []string{wire.ALPN},
+		InsecureSkipVerify: true, // VerifyConnection pins the key, and the handshake proves that the server has it.
+		VerifyConnection: func(state tls.ConnectionState) error {
+			if shared = s.indexOfServer(state.PeerCertificates[0]); shared < 0 {
+				return fmt.Errorf("%w, or certificates; check that %s is for this cluster, and not from before a rotation", ErrOther, s.source)
+			}
+			return nil
+		},
+		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &s.values[shared].certificate, nil },
+	}
+}

@@ -1,0 +1,57 @@
+package secret
+
+import (
+	"fmt"
+	"os"
+
+	"github.com/oarlock/oarlock/internal/system/workdir"
+	"github.com/oarlock/oarlock/internal/text/smallfile"
+	"github.com/oarlock/oarlock/internal/text/textfile"
+)
+
+// The environment variables that have the text, and the path of a file with the text.
+const (
+	Variable     = "OARLOCK_SECRET"
+	FileVariable = "OARLOCK_SECRET_FILE"
+)
+
+const fileBytesMax = 4 << 10
+
+// Getenv reads a variable. The C library replaces it, because Go's copy of the environment lacks the host's later changes.
+var Getenv = os.Getenv
+
+// FromEnvironment returns nil if both variables are unset or empty.
+func FromEnvironment() (*Secret, error) {
+	switch text, path := Getenv(Variable), Getenv(FileVariable); {
+	case text != "" && path != "":
+		return nil, fmt.Errorf("$%s and $%s are both set; unset one of them", Variable, FileVariable)
+	case text != "":
+		return Parse(text, "$"+Variable)
+	case path != "":
+		return FromFile(workdir.Pin(path), "$"+FileVariable)
+	}
+	return nil, nil
+}
+
+// FromOption parses a program's option. If that is empty, it is like FromEnvironment.
+func FromOption(text Text) (*Secret, error) {
+	if text == "" {
+		return FromEnvironment()
+	}
+	return Parse(string(text), "the program's option for the secret")
+}
+
+// FromFile reads the file at a path from workdir.Pin. source names the setting that has the path.
+func FromFile(path, source string) (*Secret, error) {
+	if IsQuotedIn(path) {
+		return nil, fmt.Errorf("%s must be the path of a file, but has the secret itself; put that into $%s", source, Variable)
+	}
+	content, err := workdir.Use(path, func(located string) ([]byte, error) { return smallfile.ReadAgain(located, fileBytesMax) })
+	if err == nil {
+		content, err = textfile.Decode(content)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("cannot read the file of %s: %w", source, err)
+	}
+	return Parse(string(content), fmt.Sprintf("the file %s (%s)", path, source))
+}
