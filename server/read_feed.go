@@ -11,6 +11,7 @@ import (
 	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/feedread"
 	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/restore"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server/internal/clients"
@@ -136,7 +137,7 @@ func (s *Server) readFeed(ctx context.Context, id raft.GroupID, request wire.Fee
 		case !confirmed:
 			confirmed, err = true, s.barrierForClient(ctx, id)
 		case from < view.First:
-			return &feed.GoneError{First: uint64(view.First)}
+			return g.readFeedBeforeFirst(ctx, from, view, use)
 		case request.From == feed.Now:
 			use(&wire.FeedBatch{Next: uint64(view.Next), Chain: g.replica.chainBefore(view.Next)})
 			return nil
@@ -149,6 +150,17 @@ func (s *Server) readFeed(ctx context.Context, id raft.GroupID, request wire.Fee
 			return err
 		}
 	}
+}
+
+// readFeedBeforeFirst returns a *feed.GoneError, unless the reader wants the beginning of a shard that has begun empty, at a
+// high index. No command is then missing.
+func (g *group) readFeedBeforeFirst(ctx context.Context, from raft.Index, view apply.FeedView, use func(*wire.FeedBatch)) error {
+	if from == 1 && view.First < view.Next && restore.HasJumped(raft.Term(view.First)) {
+		if err := g.readFeedBatch(ctx, view.First, restore.EmptyChain, use); !errors.Is(err, ErrHistoryLost) {
+			return err
+		}
+	}
+	return &feed.GoneError{First: uint64(view.First)}
 }
 
 // viewFeed returns the feed's range of indexes. If the caller must wait for the entry at the given index, it also returns

@@ -50,7 +50,7 @@ func (p placement) Replica(id raft.GroupID) wire.PlacedReplica {
 func (r *replica) Placed() wire.PlacedReplica {
 	status := r.Status()
 	view := wire.PlacedReplica{Open: true, Stopped: status.Fenced != nil, Status: status.Status, Mark: r.applier.Rules().Catalog}
-	view.Aborted = r.changes.aborted
+	view.Aborted, view.Level = r.changes.aborted, r.applier.Rules().Level
 	if !errors.Is(r.stopErr, ErrClosed) {
 		view.Failure = r.stopErr
 	}

@@ -80,27 +80,33 @@ func (u *upgrades) withHold(rules wire.Rules, programs []memberProgram) wire.Rul
 	return rules
 }
 
-func (u *upgrades) isRecovering() bool { return u.seed() != nil }
+func (u *upgrades) isRecovering() bool { return u.record().Seed != nil }
 
-// seed returns nil unless the group is being recovered.
-func (u *upgrades) seed() *catalog.Seed {
-	state := u.r.shared.catalogCopy()
-	if state == nil {
-		return nil
+// record returns what the catalog says about the group. That is the zero record if it is not a shard.
+func (u *upgrades) record() *catalog.Record {
+	if state := u.r.shared.catalogCopy(); state != nil {
+		if record := state.Record(u.r.group.ID); record != nil {
+			return record
+		}
 	}
-	if record := state.Record(u.r.group.ID); record != nil {
-		return record.Seed
-	}
-	return nil
+	return new(catalog.Record)
+}
+
+// awaitsInitialMembers reports whether a new shard still lacks some of the members whose programs decide its first rules.
+func (u *upgrades) awaitsInitialMembers(programs []memberProgram) bool {
+	record := u.record()
+	return record.BeginsHigh() && len(programs) < len(record.Members)
 }
 
 // planAfterJump gives a shard that begins empty the level, the schema and the hold of a new one. That is necessary for a
 // program without version 1, whose jump has finalized the group (see Applier.CaptureAtJump).
-func (u *upgrades) planAfterJump(now time.Duration, active wire.Rules, programs []memberProgram) {
+func (u *upgrades) planAfterJump(now time.Duration, active wire.Rules, programs []memberProgram, complete bool) {
 	if active.Version == 1 || !active.Equal(wire.Rules{Level: 1, Version: u.own.VersionMin}) {
 		return
 	}
-	if seed := u.seed(); seed != nil && !seed.Copy && len(programs) == 1 {
+	record := u.record()
+	isRecoveredEmpty := record.Seed != nil && !record.Seed.Copy && len(programs) == 1
+	if isRecoveredEmpty || record.BeginsHigh() && complete {
 		rules := active
 		rules.Schema = nextSchema(nil, programs)
 		u.planFirstLevel(now, rules, programs)

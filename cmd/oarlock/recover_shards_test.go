@@ -345,24 +345,6 @@ func TestShardsThatARestoreLeavesOutComeFromAnEarlierTimeOfAFileOrAnArchive(t *t
 	require.Equal(t, []string{"acd", "ad"}, c.appendToShards("users", "d"))
 }
 
-func TestSetIsCreatedAgainWithHigherFencingTokens(t *testing.T) {
-	slowtest.Mark(t)
-	t.Parallel()
-	c := startedCluster(t, 1)
-	token := func() raft.Index {
-		shard := c.createKeyValueShards("locks", 2).Shard(1)
-		require.Equal(t, []string{"a", "a"}, c.appendToShards("locks", "a"))
-		_, err := shard.Query(testcluster.Context(t), kv.Get([]byte("words")))
-		require.NoError(t, err)
-		return shard.Seen()
-	}
-	last, create := token(), []string{"shards", "create", c.path, "locks", "--count", "2", "--raise-tokens"}
-	oarlock(t, create...).fails(t, exitFailed, "exists")
-	oarlock(t, "shards", "delete", c.path, "locks", "--confirm", "locks").succeeds(t)
-	oarlock(t, create...).succeeds(t)
-	require.Greater(t, token(), last+1<<40)
-}
-
 func TestDeletedSetReturnsFromAnArchiveWithoutATime(t *testing.T) {
 	slowtest.Mark(t)
 	t.Parallel()

@@ -40,16 +40,10 @@ func newShards() *cobra.Command {
 
 func newShardsCreate() *cobra.Command {
 	var o client.ShardOptions
-	var raiseTokens bool
 	c := newStateCommand("create [CONFIG] SET", "Create a shard set", "", func(g *adminCall, words []string) error {
 		create := catalog.Create{Name: words[0], Kind: o.Kind, Count: o.Count, Replicas: o.Replicas}
 		if err := create.Validate(); err != nil {
 			return withCode(exitUsage, err)
-		}
-		if raiseTokens {
-			if err := admin.Of(g.client).CreateJumpedSet(g.ctx, create); err != nil {
-				return err
-			}
 		}
 		if _, err := g.client.CreateShards(g.ctx, words[0], o); err != nil {
 			return err
@@ -71,7 +65,6 @@ func newShardsCreate() *cobra.Command {
 	c.Flags().StringVar(&o.Kind, "kind", kvKind, "name under which the servers have registered the state machine")
 	c.Flags().IntVar(&o.Count, "count", catalog.CountDefault, "number of shards; at least ten for each server that you may ever have")
 	c.Flags().IntVar(&o.Replicas, "replicas", catalog.ReplicasDefault, "number of servers that hold each shard: 3 or 5")
-	c.Flags().BoolVar(&raiseTokens, "raise-tokens", false, "start above the fencing tokens of a deleted set; fails if the set exists")
 	return c
 }
 
@@ -84,7 +77,6 @@ func newShardsDelete() *cobra.Command {
 			return err
 		}
 		fmt.Fprintf(stderr, "all data in the %d shards of %s will be lost; this cannot be undone\n", set.Count, set.Name)
-		fmt.Fprintln(stderr, "a new set of that name repeats its fencing tokens, unless you create it with --raise-tokens")
 		if dryRun {
 			return g.printOutcome(newSetView(set), dryRunOutcome)
 		}

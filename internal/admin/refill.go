@@ -59,33 +59,6 @@ func (a *Admin) CreateMissingSet(ctx context.Context, create catalog.Create, dry
 	return catalog.Do(ctx, a.limitedCatalog(), catalog.Command{Create: &create})
 }
 
-// CreateJumpedSet creates an empty set whose terms and indexes exceed those of every earlier set.
-func (a *Admin) CreateJumpedSet(ctx context.Context, create catalog.Create) error {
-	// Refuse an existing set, because its missing shards may be waiting for a backup.
-	sets, err := a.ListShards(ctx)
-	if slices.ContainsFunc(sets, func(s ShardSetInfo) bool { return s.Name == create.Name }) {
-		err = fmt.Errorf("%w: the set %q exists, so its fencing tokens cannot be raised", catalog.ErrPlacement, create.Name)
-	}
-	if err == nil {
-		err = a.CreateMissingSet(ctx, create, false)
-	}
-	if err != nil {
-		return err
-	}
-	var shards []int
-	for shard := 0; err == nil && shard < create.Count; shard++ {
-		_, err = a.RefillShard(ctx, create.Name, shard, RecoverOptions{Empty: true}, RollbackOptions{})
-		shards = append(shards, shard)
-	}
-	if err == nil {
-		err = a.AwaitReplicas(ctx, map[string][]int{create.Name: shards})
-	}
-	if err != nil {
-		return fmt.Errorf("%w: the set %q is incomplete, and must be deleted before another attempt: %w", wire.ErrUnknown, create.Name, err)
-	}
-	return nil
-}
-
 // ErrUnchecked means that no server could compare its program with a backup. The refill may still succeed.
 var ErrUnchecked = errors.New("no shard of the same kind answers")
 
@@ -176,11 +149,8 @@ func (a *Admin) RefillShard(ctx context.Context, set string, shard int, o Recove
 		return 0, fmt.Errorf("%w: %q was deleted meanwhile", catalog.ErrNoSet, set)
 	}
 	record := state.Record(state.Set(set).Groups[shard])
-	if o.Empty && !record.IsMissing() {
-		return 0, fmt.Errorf("%w: another program has started %s", catalog.ErrPlacement, record.Name())
-	}
 	r := &recovery{admin: a, options: o, catalog: a.limitedCatalog(), refills: true, progress: fill.Progress}
-	if err = r.planIn(ctx, state, record); err == nil && !o.Empty {
+	if err = r.planIn(ctx, state, record); err == nil {
 		err = r.readBackup(ctx, state, record)
 	}
 	if old := state.Record(r.Old); err == nil && old != nil {

@@ -154,6 +154,10 @@ func (r *Record) Info() statemachine.GroupInfo {
 	return statemachine.GroupInfo{ID: uint64(r.ID), Set: r.Set, Kind: r.Kind, Shard: r.Shard, Count: r.Count}
 }
 
+// BeginsHigh reports whether a new group must begin above the fencing tokens of deleted sets. Its preferred leader then creates
+// it alone, and adds the other members (design/shards.md#fencing-tokens). Other new groups have no preferred leader yet.
+func (r *Record) BeginsHigh() bool { return r.Phase == Creating && r.Leader != 0 }
+
 // Needs reports whether a store must run a replica of the group.
 func (r *Record) Needs(s Store) bool {
 	return r.IsCurrent() && slices.Contains(r.Holders, s) && (slices.Contains(r.Wanted, s.Server) || slices.Contains(r.Members, s))
@@ -192,6 +196,24 @@ func (s *State) Set(name string) *Set {
 
 func (s *State) findSet(name string) (int, bool) {
 	return slices.BinarySearchFunc(s.Sets, name, func(v *Set, name string) int { return cmp.Compare(v.Name, name) })
+}
+
+// MayReplaceDeleted reports whether a deleted set may have had the name of this one. The catalog forgets such names, but a
+// deleted set leaves a gap in the ids. So does a shard that has been given a new group twice.
+func (s *State) MayReplaceDeleted(set *Set) bool {
+	unexplained := int(set.ID - Group - 1)
+	for _, other := range s.Sets {
+		if other.ID >= set.ID {
+			continue
+		}
+		unexplained -= len(other.Groups) // The first groups of a set have consecutive ids.
+		for _, id := range other.Groups {
+			if id >= other.ID+raft.GroupID(len(other.Groups)) && id < set.ID {
+				unexplained--
+			}
+		}
+	}
+	return unexplained > 0
 }
 
 // Record returns the record of a group, or nil.

@@ -75,7 +75,10 @@ func (r *Reconciler) control(state *catalog.State) {
 	}
 	if r.now < c.write.retry.at {
 		r.checkAt = min(r.checkAt, c.write.retry.at)
-	} else if changes := plan(state, planOptions{movesMax: MovesMax, hints: hintsOf(state), dead: c.dead}); len(changes) > 0 {
+		return
+	}
+	o := planOptions{movesMax: MovesMax, hints: hintsOf(state), dead: c.dead, level: r.server.Replica(raft.DefaultGroup).Level}
+	if changes := plan(state, o); len(changes) > 0 {
 		r.startIn(&c.write, Step{Action: Propose, Group: catalog.Group, Command: catalog.Command{Place: changes}})
 	} else {
 		c.planned = state.Revision

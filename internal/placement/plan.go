@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -37,6 +38,7 @@ type planOptions struct {
 	movesMax int
 	hints    map[catalog.Hint]bool
 	dead     raft.ServerID // a server that is down, and whose replicas other servers should take; 0 if there is none
+	level    uint64        // that of the default group
 }
 
 func plan(state *catalog.State, o planOptions) []catalog.Placement {
@@ -105,11 +107,12 @@ type planner struct {
 	replicas, leaders share
 	moves             map[raft.ServerID]int
 	sorted            map[*catalog.Set][]*catalog.Server // caches the results of emptiestFirst; cleared by setWanted
+	beginsHigh        map[*catalog.Set]bool              // caches the results of mustBeginHigh
 }
 
 func newPlanner(state *catalog.State, o planOptions) *planner {
 	p := &planner{planOptions: o, state: state, moves: make(map[raft.ServerID]int), sorted: make(map[*catalog.Set][]*catalog.Server)}
-	p.mainZone = state.MainZone()
+	p.mainZone, p.beginsHigh = state.MainZone(), make(map[*catalog.Set]bool)
 	for _, s := range []*share{&p.replicas, &p.leaders} {
 		s.total, s.bySet = make(map[raft.ServerID]int), make(map[setOnServer]int)
 	}
@@ -345,7 +348,25 @@ func (p *planner) chooseInitialMembers(w *wish) {
 	if 2*len(wanted) > min(possible, w.set.Replicas) {
 		p.setWanted(w, wanted)
 		w.renew = true
+		p.chooseCreator(w)
 	}
+}
+
+// chooseCreator gives a new group a preferred leader if it must begin high. See catalog.Record.BeginsHigh.
+func (p *planner) chooseCreator(w *wish) {
+	p.leaders.add(w.set, w.leader, -1)
+	w.leader = 0
+	if p.mustBeginHigh(w.set) {
+		w.leader = slices.MinFunc(w.wanted, func(a, b raft.ServerID) int { return p.leaders.of(w.set, a) - p.leaders.of(w.set, b) })
+	}
+	p.leaders.add(w.set, w.leader, 1)
+}
+
+func (p *planner) mustBeginHigh(set *catalog.Set) bool {
+	if _, known := p.beginsHigh[set]; !known {
+		p.beginsHigh[set] = p.level >= wire.LevelHighShards && p.state.MayReplaceDeleted(set)
+	}
+	return p.beginsHigh[set]
 }
 
 // isSettled reports whether a group may be moved for balancing: balancing is not paused, the group is active and not

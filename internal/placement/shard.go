@@ -46,7 +46,7 @@ func (r *Reconciler) reconcileShard(state *catalog.State, t *task) {
 		// Open the replica if the record needs it. Also open a stored replica that has refused an erasure, because it may be
 		// a voter, and a restored replica that the catalog does not list yet.
 		if record.Needs(self) || replica.Stored && (t.eraseRefused || state.IsLost(record)) {
-			r.start(t, Step{Action: Open, Info: record.Info(), Founders: foundersOf(state, record, self)})
+			r.start(t, openingOf(state, record, self))
 		}
 	}
 	if t.state == 0 {
@@ -67,6 +67,18 @@ func (r *Reconciler) start(t *task, step Step) {
 	step.Group, t.state = t.id, taskBusy
 	r.steps = append(r.steps, step)
 	r.running++
+}
+
+// openingOf returns the step that opens a replica, and that creates the group if it is new.
+func openingOf(state *catalog.State, record *catalog.Record, self catalog.Store) Step {
+	step := Step{Action: Open, Info: record.Info()}
+	switch founders := foundersOf(state, record, self); {
+	case !record.BeginsHigh():
+		step.Founders = founders
+	case founders != nil && record.Leader == self.Server:
+		step.Seed, step.Address = new(catalog.Seed), state.Server(self.Server).Address
+	}
+	return step
 }
 
 // foundersOf returns the initial members if this store may bootstrap the group. A new store of the same server may not:
@@ -133,6 +145,9 @@ func wantedMembers(state *catalog.State, record *catalog.Record) (wanted raft.Me
 // leavers, a new term also needs a report: a leaver whose log ends with an uncommitted entry needs a position from a
 // later term to prove that the entry is obsolete.
 func needsReport(state *catalog.State, record *catalog.Record, replica *wire.PlacedReplica) bool {
+	if record.BeginsHigh() { // The first report admits clients, whose writes must not depend on one disk.
+		return len(replica.Status.Membership.Voters) == len(record.Members)
+	}
 	return record.Phase == catalog.Creating || record.MembersIndex != replica.Status.MembershipIndex || state.IsLost(record) ||
 		record.At.Term < replica.CommitTerm && record.HasLeavers()
 }

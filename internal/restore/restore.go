@@ -128,6 +128,9 @@ func (w *Writer) WriteEmpty(limits raft.GroupLimits, clusterTime int64, above ra
 	return w.finish(backup.Info{Last: above})
 }
 
+// EmptyChain is the chain hash of a group from WriteEmpty with the time 0, up to its jump. It proves that no command came before.
+var EmptyChain = raft.ChainNext(0, 1, raft.KindNoOp, 0, nil)
+
 // WriteCopy fills the new group with a copy of another group, whose id is from. That group must be closed, and in the same store.
 func (w *Writer) WriteCopy(ctx context.Context, log persistentlog.PersistentLog, from raft.GroupID) error {
 	stream, into := io.Pipe()

@@ -45,6 +45,7 @@ type PlacedReplica struct {
 	CommitTerm raft.Term    // the term of the entry Status.Commit
 	Founder    raft.StoreID // the store of the first initial member; zero until the bootstrap is complete
 	Mark       CatalogMark
+	Level      uint64
 }
 
 // AbortedChange describes a membership change that has failed because of a new member.

@@ -11,6 +11,10 @@ const LevelOfPreviousRelease = 2
 // LevelReload is the level at whose rise a layer reloads its fields (design/levels.md).
 const LevelReload = 3
 
+// LevelHighShards is the level of the default group from which new shards can begin above the fencing tokens of a deleted
+// set. A server of an earlier release would try to bootstrap such a shard.
+const LevelHighShards = 3
+
 // Clients recognize two refusals of an upgrade by these texts, which are the same in all releases with level 2.
 const (
 	// RaiseDefaultGroupFirst means that the leader's replica of the default group has a lower level than the requested one.

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/feed"
 	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/slowtest"
@@ -93,6 +94,33 @@ func TestCallsWaitWhileAllServersOfAShardAreDown(t *testing.T) {
 		}
 		_, err = byID.Group(shard.ChosenGroup()+1).Query(h.ctx, []byte("a"))
 		require.ErrorIs(t, err, client.ErrNoGroup)
+	})
+}
+
+func TestSetThatIsCreatedAgainRepeatsNoFencingToken(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		h := startShardCluster(t, 3)
+		var highest raft.Index
+		for round := range 3 {
+			shard := h.create("locks", 2).Shard(1)
+			require.Len(t, h.info().Servers, 3, "a write must not depend on the server that has created the shard")
+			h.write(shard, "a", "1")
+			token := shard.Seen()
+			require.Greater(t, token, highest)
+			require.Equal(t, round > 0, token > 1<<40, "only a set that may replace a deleted one begins high")
+			for item, err := range shard.Feed(h.ctx, 0, feed.Options{}) {
+				require.NoError(t, err)
+				require.Equal(t, uint64(token), item.Index)
+				break
+			}
+			for range 20 {
+				_, err := shard.Propose(h.ctx, []byte("b"))
+				require.NoError(t, err)
+			}
+			highest = shard.Seen()
+			require.NoError(t, h.Client().DeleteShards(h.ctx, "locks"))
+			time.Sleep(time.Second) // The virtual clock would otherwise be slower than the log.
+		}
 	})
 }
 

@@ -44,7 +44,7 @@ func (h *Host) isReplaced(id raft.GroupID) bool {
 	return state != nil && state.HasEnded(id)
 }
 
-// seed writes the first replica of a recovered shard.
+// seed writes the first replica of a shard that is recovered, or begins high.
 func (h *Host) seed(ctx context.Context, step placement.Step) error {
 	o, from := h.options.Group, step.Seed.From
 	o.ID = step.Group
