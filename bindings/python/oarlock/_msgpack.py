@@ -9,6 +9,8 @@ _TYPE_CODES = {"bytes": (0xC4, 0xC5, 0xC6), "str": (0xD9, 0xDA, 0xDB), "list": (
 _BIG_INT = 0xC9
 _TAGGED = 0xC1  # MessagePack leaves this code unused.
 DEPTH_MAX = 100
+# This text can be part of a replicated result: do not reword it.
+TOO_DEEP = f"a value with more than {DEPTH_MAX} levels of nesting"
 
 
 class Tagged(list[Any]):
@@ -72,8 +74,7 @@ def _int_bytes(value: int) -> bytes:
 def _pack(value: Any, out: bytearray, depth: int) -> None:
     kind = type(value)
     if depth > DEPTH_MAX:
-        # This text can be part of a replicated result: do not reword it.
-        raise TypeError(f"a value with more than {DEPTH_MAX} levels of nesting")
+        raise TypeError(TOO_DEEP)
     if value is None:
         out.append(0xC0)
     elif kind is bool:

@@ -161,6 +161,24 @@ def test_an_argument_that_is_too_deep_for_the_stack_names_itself_and_the_limit()
             oarlock.Replica(Notes).model.methods["put"].encode_call((value,), {})
 
 
+def test_a_result_that_is_too_deep_for_the_stack_fails_like_any_deep_one():
+    @oarlock.replicated
+    @dataclass
+    class Nests:
+        @oarlock.command
+        def nest(self, depth: int, as_dict: bool) -> Any:
+            value: Any = None
+            for _ in range(depth):
+                value = {"inner": value} if as_dict else [value]
+            return value
+
+    replica = oarlock.Replica(Nests)
+    apply_call(replica, _msgpack.pack({"Method": "", "Args": {"Versions": replica.model.newest}}))
+    for arguments in ((150, False), (5000, False), (5000, True)):
+        answer = apply_call(replica, replica.model.methods["nest"].encode_call(arguments, {}))
+        assert answer == ["TypeError: a value with more than 100 levels of nesting", None]
+
+
 def test_the_deepest_value_that_can_be_sent_fits_into_a_snapshot():
     replica, value, deepest = oarlock.Replica(Notes), None, None
     apply_call(replica, _msgpack.pack({"Method": "", "Args": {"Versions": replica.model.newest}}))
