@@ -3,7 +3,9 @@ package monitor_test
 import (
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -59,6 +61,55 @@ func TestNoRouteShowsATextOfTheApplication(t *testing.T) {
 			_, err := s.Propose(t.Context(), 2, []byte("command"))
 			require.ErrorContains(t, err, userData)
 			requireHidden("stopped: ")
+		})
+	}
+}
+
+// unsavedMachine quotes its data in the error of Snapshot, or else in that of WriteTo.
+type unsavedMachine struct {
+	statemachine.StateMachine
+	failsEarly bool
+	fails      *atomic.Bool
+}
+
+func (m unsavedMachine) Snapshot() (statemachine.Snapshot, error) {
+	switch {
+	case !m.fails.Load():
+		return m.StateMachine.Snapshot()
+	case m.failsEarly:
+		return nil, errors.New("cannot capture " + userData)
+	}
+	return unsavedState{}, nil
+}
+
+type unsavedState struct{}
+
+func (unsavedState) WriteTo(io.Writer) (int64, error) {
+	return 0, errors.New("cannot encode " + userData)
+}
+
+func (unsavedState) Close() error { return nil }
+
+func TestNoRouteShowsTheErrorOfASnapshot(t *testing.T) {
+	for _, failsEarly := range []bool{true, false} {
+		bubble.Test(t, func(t *testing.T) {
+			machine := unsavedMachine{kv.New(), failsEarly, new(atomic.Bool)}
+			c := servertest.Start(t, servertest.Options{
+				Servers: 1, FailuresExpected: true, Machine: func(raft.ServerID) statemachine.StateMachine { return machine },
+			})
+			h := monitor.Handler(c.Server(1), monitor.Options{})
+			_, err := c.Client().Propose(t.Context(), kv.Put([]byte("key"), []byte("value")))
+			require.NoError(t, err)
+			machine.fails.Store(true)
+			err = c.Server(1).TakeSnapshot(t.Context(), raft.DefaultGroup)
+			require.ErrorContains(t, err, userData)
+			time.Sleep(10 * time.Second) // in virtual time
+			for _, route := range []string{"/status", "/events", "/verdict", "/metrics", "/readyz", "/livez"} {
+				_, body := sendRequest(h, http.MethodGet, route)
+				require.NotContains(t, body, userData, route)
+			}
+			_, events := sendRequest(h, http.MethodGet, "/events")
+			require.Contains(t, events, "the application has a message")
 		})
 	}
 }

@@ -112,7 +112,7 @@ func (s *startup) captureEmptyState() *EmptyState {
 	}
 	e := &EmptyState{a: a}
 	e.runMachine(func() error {
-		state, err := a.machine.Snapshot()
+		state, err := a.snapshotMachine()
 		if err == nil {
 			e.state = state
 		}

@@ -27,7 +27,7 @@ type fingerprint struct {
 // state, and in C such a call can end the process.
 func (a *Applier) fingerprint(emptyBytes int64) fingerprint {
 	var f fingerprint
-	state, err := a.machine.Snapshot()
+	state, err := a.snapshotMachine()
 	if err == nil {
 		_, err = state.WriteTo(cancellableWriter{a.ctx, &f.snapshot})
 		err = errors.Join(err, state.Close())

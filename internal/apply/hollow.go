@@ -189,7 +189,7 @@ func (a *Applier) trySnapshot() error {
 // sumSnapshot takes a snapshot, and returns its size and checksum.
 func (a *Applier) sumSnapshot() (sum checksumWriter, err error) {
 	defer panics.Recover(func() string { return fmt.Sprintf("try a snapshot after entry %d", a.index) }, &err)
-	state, err := a.machine.Snapshot()
+	state, err := a.snapshotMachine()
 	if err != nil {
 		return sum, err
 	}

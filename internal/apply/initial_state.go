@@ -18,7 +18,7 @@ func (a *Applier) AwaitsInitialState() bool { return a.rules.Load().Initial == w
 // CaptureInitialState returns a snapshot of the machine that fits into an upgrade entry of the given size. It fails if
 // restoring the snapshot may lose data. After an error the Applier is still usable.
 func (a *Applier) CaptureInitialState(entryBytesMax int) (_ []byte, err error) {
-	state, err := a.machine.Snapshot()
+	state, err := a.snapshotMachine()
 	if err != nil {
 		return nil, err
 	}

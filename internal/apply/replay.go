@@ -153,7 +153,7 @@ func (a *Applier) executeBackupUntil(r *backup.Reader, until raft.Index) error {
 
 // writeState writes a snapshot stream without sessions.
 func (a *Applier) writeState(to io.Writer) (err error) {
-	state, err := a.machine.Snapshot()
+	state, err := a.snapshotMachine()
 	if err != nil {
 		return fmt.Errorf("snapshot after entry %d: %w", a.index, err)
 	}

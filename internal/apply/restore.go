@@ -378,7 +378,7 @@ func (a *Applier) restoreMachine(state io.Reader, rules wire.Rules, index raft.I
 	case err != nil:
 	case a.durable != nil:
 		defer PinThread(a.durable)()
-		err = a.durable.RestoreDurable(state, uint64(index), records)
+		err = panics.Private(a.durable.RestoreDurable(state, uint64(index), records))
 	default:
 		err = panics.Private(a.machine.Restore(state))
 	}

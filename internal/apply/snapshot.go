@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 
+	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -46,7 +47,7 @@ func (a *Applier) Capture() (*Image, error) {
 	if a.upload.ID != 0 {
 		return nil, ErrUploading
 	}
-	state, err := a.machine.Snapshot()
+	state, err := a.snapshotMachine()
 	if err != nil {
 		return nil, fmt.Errorf("snapshot after entry %d: %w", a.index, err)
 	}
@@ -56,6 +57,26 @@ func (a *Applier) Capture() (*Image, error) {
 	a.Inspect()
 	return image, nil
 }
+
+// snapshotMachine calls the machine's Snapshot. Its errors may quote the application's data, so they are all private.
+func (a *Applier) snapshotMachine() (statemachine.Snapshot, error) {
+	state, err := a.machine.Snapshot()
+	if err != nil || state == nil {
+		return nil, panics.Private(err)
+	}
+	return privateSnapshot{state}, nil
+}
+
+type privateSnapshot struct{ statemachine.Snapshot }
+
+// WriteTo implements statemachine.Snapshot.
+func (s privateSnapshot) WriteTo(w io.Writer) (int64, error) {
+	n, err := s.Snapshot.WriteTo(w)
+	return n, panics.Private(err)
+}
+
+// Close implements statemachine.Snapshot.
+func (s privateSnapshot) Close() error { return panics.Private(s.Snapshot.Close()) }
 
 // position describes the state after the last accepted entry, without a size and a checksum.
 func (a *Applier) position() raft.SnapshotMeta {

@@ -89,7 +89,7 @@ func (s *streamRestore) run() (abandoned, err error) {
 
 func (s *streamRestore) restoreMachine(state io.Reader, records []statemachine.Record) error {
 	defer PinThread(s.a.durable)()
-	return s.a.durable.RestoreDurable(state, uint64(s.meta.Index), records)
+	return panics.Private(s.a.durable.RestoreDurable(state, uint64(s.meta.Index), records))
 }
 
 func (s *streamRestore) announce(rules wire.Rules) error {
