@@ -234,6 +234,21 @@ func (s *State) IsLost(r *Record) bool {
 	return r.Phase == Active && !slices.ContainsFunc(r.Members, s.Knows)
 }
 
+// IsReplacing reports whether a group has yet to put a server's new store in the place of its lost one, and is able to.
+func (s *State) IsReplacing(r *Record, store Store) bool {
+	isFormer := func(m Store) bool { return m.Server == store.Server && m != store }
+	if r.Phase != Active || !r.Needs(store) || !slices.ContainsFunc(r.Members, isFormer) {
+		return false
+	}
+	running := 0
+	for _, m := range r.Members {
+		if s.Knows(m) && !s.Server(m.Server).Down {
+			running++
+		}
+	}
+	return 2*running > len(r.Members)
+}
+
 // IsMoving reports whether the members of an active group differ from the wish.
 func (s *State) IsMoving(r *Record) bool {
 	return r.Phase == Active && !slices.EqualFunc(r.Wanted, r.Members, func(id raft.ServerID, m Store) bool { return m.Server == id && s.Knows(m) })

@@ -1,6 +1,7 @@
 package health
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -101,7 +102,7 @@ func (p *Probe) Check(ctx context.Context, s *server.Server) error {
 	if err := check(ctx, s); err != nil {
 		return err
 	}
-	if reason := shardsStarting(s); reason != "" {
+	if reason := cmp.Or(shardsStarting(s), shardsAwaitingStore(s)); reason != "" {
 		return errors.New(reason)
 	}
 	return nil

@@ -44,6 +44,25 @@ func shardsStarting(s *server.Server) string {
 	return ""
 }
 
+// shardsAwaitingStore returns why the catalog or a shard cannot count on a new store of this server yet, or "".
+func shardsAwaitingStore(s *server.Server) string {
+	first, _ := s.GroupStatus(raft.DefaultGroup)
+	identity, mark := s.StatusFrom(0, 0).Identity, s.InternalPlacement().Replica(raft.DefaultGroup).Mark
+	hasCatalog := mark.Active && mark.Cluster == identity.Cluster // A backup of only group 1 brings the mark of another cluster.
+	if !hasCatalog || first.Witness {
+		return ""
+	}
+	state, self := Catalog(s), catalog.Store{Server: identity.Server, ID: identity.Store}
+	own, _ := s.GroupStatus(catalog.Group)
+	if state == nil || !state.Knows(self) || awaitsVote(own.Membership, self.Server, self.ID) {
+		return "this store has not joined the catalog of shards yet"
+	}
+	if at := slices.IndexFunc(state.Groups, func(r *catalog.Record) bool { return state.IsReplacing(r, self) }); at >= 0 {
+		return fmt.Sprintf("%s still has this server's lost store as a member", state.Groups[at].Name())
+	}
+	return ""
+}
+
 // splitShards separates the catalog and the shards from the other groups, which are sorted by id.
 func splitShards(groups []server.GroupStatus) (own, shards []server.GroupStatus) {
 	at := slices.IndexFunc(groups, func(g server.GroupStatus) bool { return g.Group == catalog.Group })
