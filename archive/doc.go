@@ -13,6 +13,9 @@ var (
 	// ErrUnreachable reports that the archive cannot restore the requested state. The message names the nearest states
 	// that it can restore. If a time was requested, the error also contains a *backup.TimeError.
 	ErrUnreachable = errors.New("archive: cannot restore the requested state")
+	// ErrEndsEarly reports that a group's newest state is older than the rest of the archive, so it may lack writes.
+	// Point.Partial accepts that.
+	ErrEndsEarly = errors.New("archive: a group ends early")
 	// ErrForeign reports that a store holds unrelated files, or objects from a different group or log history.
 	ErrForeign = errors.New("archive: wrong destination")
 	// ErrEmpty reports that a store holds no archive.

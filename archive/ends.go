@@ -290,16 +290,29 @@ func describeEarlyEnds(store Store, end time.Time, faults, doubts []string) stri
 	return text
 }
 
-// warnOfEarlyEnds calls at.Warn if the newest state was requested, and may be out of date for one of the groups.
-func warnOfEarlyEnds(ctx context.Context, l *listing, at Point, state *shards.State, groups ...raft.GroupID) {
-	if at.Warn == nil || at.Index != 0 || !at.Time.IsZero() {
-		return
+// refuseEarlyEnds fails if the newest state was requested, and may be out of date for one of the groups.
+func refuseEarlyEnds(ctx context.Context, l *listing, at Point, state *shards.State, groups ...raft.GroupID) error {
+	if at.Index != 0 || !at.Time.IsZero() {
+		return nil
 	}
-	if text, _, err := findEarlyEnds(ctx, l, state, groups); err != nil {
-		at.Warn(fmt.Sprintf("cannot check whether all groups reach the end of %s: %v", l.store, err))
+	text, _, err := findEarlyEnds(ctx, l, state, groups)
+	if err != nil {
+		return at.refuseLoss(fmt.Errorf("%w, perhaps: cannot check whether all groups reach the end of %s: %w", ErrEndsEarly, l.store, err))
 	} else if text != "" {
-		at.Warn(text)
+		return at.refuseLoss(fmt.Errorf("%w: %s", ErrEndsEarly, text))
 	}
+	return nil
+}
+
+// refuseLoss returns loss, unless the point accepts it.
+func (at Point) refuseLoss(loss error) error {
+	if !at.Partial {
+		return fmt.Errorf("%w; choose a time that all groups reach, or allow a partial restore", loss)
+	}
+	if at.Warn != nil {
+		at.Warn(loss.Error())
+	}
+	return nil
 }
 
 // checkEnds returns an error if one of the selected groups provably ends early, and a warning if that is only possible.

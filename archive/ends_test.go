@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -46,8 +47,11 @@ func (h *shardHistory) withLostEnd(group raft.GroupID, at Point, check func(warn
 			delete(h.store.objects, groupPrefix(group)+o.name())
 		}
 	}
+	_, _, err = h.restore(at)
+	require.ErrorIs(h.t, err, ErrEndsEarly)
 	var warning string
-	at.Warn = func(message string) { warning = message }
+	at.Partial = true
+	at.Warn = func(message string) { warning = strings.TrimPrefix(message, ErrEndsEarly.Error()+": ") }
 	_, _, err = h.restore(at)
 	require.NoError(h.t, err)
 	require.Contains(h.t, warning, "were stored, and are missing")

@@ -29,6 +29,8 @@ type Point struct {
 	// Partial lets a backup set omit additional groups that lack the requested state, for example because they were created
 	// later. Without Partial, such a group causes an error that also matches backup.ErrMissing. Only the shards that were
 	// active in the catalog at this Point belong in the set, so a shard created later does not count as missing.
+	//
+	// Partial also accepts the newest state of a group that ends early, in place of ErrEndsEarly.
 	Partial bool
 	// Omit, if not nil, chooses shards that a backup set leaves out, so that their objects are not read. The set lists them
 	// as missing. With an empty name, it decides for the application's additional groups.
@@ -43,8 +45,7 @@ type Point struct {
 	// Replaced, if not nil, is called if Set chooses the newest catalog's set without SetID, although a deleted set had that
 	// name. It receives what Deleted would for the last such set.
 	Replaced func(id raft.GroupID, last time.Time)
-	// Warn, if not nil, is called before the first byte is written if the newest state was selected, and an exported group ends
-	// earlier than the rest of the archive. That group may lack writes.
+	// Warn, if not nil, is called before the first byte is written, for example if Partial has accepted an early end.
 	Warn func(message string)
 }
 
@@ -71,10 +72,12 @@ func Export(ctx context.Context, from Store, at Point, to io.Writer) (backup.Inf
 		group = at.Group
 	}
 	e, err := prepareExport(ctx, l, group, at)
+	if err == nil {
+		err = refuseEarlyEnds(ctx, l, at, nil, group)
+	}
 	if err != nil {
 		return backup.Info{}, err
 	}
-	warnOfEarlyEnds(ctx, l, at, nil, group)
 	return e.write(ctx, to)
 }
 

@@ -88,11 +88,8 @@ func (s *selection) selectDeleted(ctx context.Context, l *listing, at Point, has
 	return s, s.selectShards(nil, at)
 }
 
-// warnOfLostEnds is warnOfEarlyEnds for a deleted set. Its shards only have to reach the time of the deletion.
-func (s *selection) warnOfLostEnds(ctx context.Context, l *listing, at Point, groups []raft.GroupID) {
-	if at.Warn == nil {
-		return
-	}
+// refuseLostEnds is refuseEarlyEnds for a deleted set. Its shards only have to reach the time of the deletion.
+func (s *selection) refuseLostEnds(ctx context.Context, l *listing, at Point, groups []raft.GroupID) error {
 	records := &endRecords{stored: map[raft.GroupID]raft.Index{}}
 	r, err := openReader(l, shards.Group)
 	if err == nil {
@@ -100,10 +97,12 @@ func (s *selection) warnOfLostEnds(ctx context.Context, l *listing, at Point, gr
 	}
 	last, listErr := l.lastObjects(groups)
 	if err := cmp.Or(err, listErr); err != nil {
-		at.Warn(fmt.Sprintf("cannot check whether %s has all writes up to the set's deletion: %v", l.store, err))
-	} else if faults, doubts := records.judge(l, s.state, groups, last, s.info.Taken); len(faults)+len(doubts) > 0 {
-		at.Warn(describeEarlyEnds(l.store, s.info.Taken, faults, doubts))
+		return at.refuseLoss(fmt.Errorf("%w, perhaps: cannot check whether %s has all writes up to the set's deletion: %w", ErrEndsEarly, l.store, err))
 	}
+	if faults, doubts := records.judge(l, s.state, groups, last, s.info.Taken); len(faults)+len(doubts) > 0 {
+		return at.refuseLoss(fmt.Errorf("%w: %s", ErrEndsEarly, describeEarlyEnds(l.store, s.info.Taken, faults, doubts)))
+	}
+	return nil
 }
 
 // checkGap fails if an archived group was created and deleted between two catalogs, and may have newer writes of a set.

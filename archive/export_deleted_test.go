@@ -87,7 +87,7 @@ func TestGapInTheCatalogDoesNotBringAnOlderDeletedSetBack(t *testing.T) {
 	})
 }
 
-func TestSetThatWasDeletedWhileNoArchiverRanGetsAWarning(t *testing.T) {
+func TestSetThatWasDeletedWhileNoArchiverRanEndsEarly(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		h := newShardHistory(t, 1, 1)
 		h.create("users")
@@ -99,9 +99,8 @@ func TestSetThatWasDeletedWhileNoArchiverRanGetsAWarning(t *testing.T) {
 		stop = h.archive(Options{})
 		time.Sleep(20 * time.Second)
 		stop()
-		var warning string
-		_, _, err := h.restore(Point{Set: "users", Warn: func(message string) { warning = message }})
-		require.NoError(t, err)
-		require.Contains(t, warning, `shard 1 of "users"`)
+		_, _, err := h.restore(Point{Set: "users"})
+		require.ErrorIs(t, err, ErrEndsEarly)
+		require.ErrorContains(t, err, `shard 1 of "users"`)
 	})
 }

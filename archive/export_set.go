@@ -197,9 +197,12 @@ func exportSet(ctx context.Context, l *listing, at Point, to io.Writer) (backup.
 		return exportSet(ctx, l, at, to) // The archiver noticed a new group while prepareExport waited.
 	}
 	if s.former {
-		s.warnOfLostEnds(ctx, l, at, exported)
+		err = s.refuseLostEnds(ctx, l, at, exported)
 	} else {
-		warnOfEarlyEnds(ctx, l, at, s.state, exported...)
+		err = refuseEarlyEnds(ctx, l, at, s.state, exported...)
+	}
+	if err != nil {
+		return backup.Info{}, err
 	}
 	set, err := s.begin(to, exports)
 	if err != nil {

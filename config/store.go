@@ -58,7 +58,8 @@ type RestoreOptions struct {
 	// File, if set, is the path to which Restore writes the configuration before the restore completes. The path must
 	// be in the data directory.
 	File string
-	// Partial accepts a backup set that lacks groups. Otherwise the error for such a set matches backup.ErrMissing.
+	// Partial accepts a backup that lacks groups or shards, and an archive in which a group ends early. Otherwise the error
+	// matches backup.ErrMissing or archive.ErrEndsEarly.
 	Partial bool
 }
 

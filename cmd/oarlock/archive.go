@@ -1,10 +1,12 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"strings"
 	"time"
 
@@ -16,6 +18,7 @@ import (
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/internal/system/clock"
+	"github.com/oarlock/oarlock/internal/system/osfile"
 	"github.com/oarlock/oarlock/internal/text/units"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -23,7 +26,7 @@ import (
 func newArchive() *cobra.Command {
 	var o archive.Options
 	var group groupFlag
-	var dryRun, asJSON bool
+	var dryRun, asJSON, isNew bool
 	c := &cobra.Command{
 		Use:   "archive [CONFIG] DESTINATION",
 		Short: "Archive a running cluster, so that any second can be restored",
@@ -62,12 +65,13 @@ func newArchive() *cobra.Command {
 			if err := refuseVerb(c, destination); err != nil {
 				return err
 			}
-			return runArchive(c.Context(), conf, destination, group, o)
+			return runArchive(c.Context(), conf, destination, group, isNew, o)
 		},
 	}
 	c.Flags().Var((*durationFlag)(&o.Retention), "retention", "how far back states can be restored (default: archive.retention, 7d)")
 	c.Flags().Var((*durationFlag)(&o.FullInterval), "full-interval", "time between full backups (default: archive.full_interval, 24h)")
 	c.Flags().Var((*durationFlag)(&o.Interval), "interval", "time between writes of new entries (default: archive.interval, 1s)")
+	c.Flags().BoolVar(&isNew, "new", false, "begin an archive in an empty directory, although the cluster already has one")
 	c.Flags().BoolVar(&dryRun, "dry-run", false, "show what the retention would delete, but change nothing")
 	c.Flags().BoolVar(&asJSON, "json", false, "with --dry-run: print JSON")
 	group.addTo(c, groupFilterHelp)
@@ -112,7 +116,7 @@ func applyArchiveDefaults(c *cobra.Command, conf *config.Config, o *archive.Opti
 	return nil
 }
 
-func runArchive(ctx context.Context, conf *config.Config, destination string, group groupFlag, o archive.Options) (err error) {
+func runArchive(ctx context.Context, conf *config.Config, destination string, group groupFlag, isNew bool, o archive.Options) (err error) {
 	if _, err := openStore(destination); err != nil { // report an invalid destination before waiting for the cluster
 		return err
 	}
@@ -132,15 +136,21 @@ func runArchive(ctx context.Context, conf *config.Config, destination string, gr
 		return err
 	}
 	preferCommonestHistory(conf, c, 0)
-	if destination, err = awaitCluster(ctx, c, destination, o.Logger); err != nil || ctx.Err() != nil {
-		return err
+	cluster, status := awaitCluster(ctx, c, o.Logger)
+	if ctx.Err() != nil {
+		return nil
 	}
+	destination = archive.Expand(destination, cluster)
 	store, err := openStore(destination)
 	if err != nil {
 		return err
 	}
 	var owner datadir.Owner
 	if !strings.Contains(destination, "://") {
+		if status.ArchiveLagMax > 0 && !isNew && isEmptyDirectory(destination) {
+			return fmt.Errorf("%s has no archive, but the cluster was archived until %s: mount the archive's disk; to begin "+
+				"another archive there, pass --new once", destination, formatExactTime(status.LastBackup))
+		}
 		owner = service.OutputOwner(conf, destination)
 	}
 	return owner.Run(func() error { return archive.Run(ctx, c, store, o) })
@@ -184,19 +194,25 @@ func printExpiry(ctx context.Context, conf *config.Config, destination string, g
 	return printJSONIf(asJSON, view)
 }
 
-// awaitCluster waits until a server answers, and returns the destination with the cluster's id filled in. It returns no
-// error if ctx ends first.
-func awaitCluster(ctx context.Context, c *client.Client, destination string, log *slog.Logger) (string, error) {
+// isEmptyDirectory reports whether a directory is empty or absent, as it is below the mount point of a missing disk. The
+// archiver reports any other error.
+func isEmptyDirectory(path string) bool {
+	entries, err := os.ReadDir(path)
+	return len(entries) == 0 && osfile.IgnoreMissing(err) == nil
+}
+
+// awaitCluster waits until a server answers or ctx ends. It returns the cluster's id, and the status of the first archived group.
+func awaitCluster(ctx context.Context, c *client.Client, log *slog.Logger) (raft.ClusterID, client.GroupStatus) {
 	for logged := false; ; logged = true {
-		cluster, _, err := c.Identity(ctx)
-		if err == nil {
-			return archive.Expand(destination, cluster), nil
+		status, err := c.Group(cmp.Or(c.ChosenGroup(), raft.DefaultGroup)).Status(ctx)
+		if err == nil && len(status.Groups) == 1 {
+			return status.Cluster, status.Groups[0]
 		}
 		if !logged && ctx.Err() == nil {
 			log.Warn("the archiver cannot reach the cluster; it will try again", "error", err)
 		}
 		if !clock.Sleep(ctx, time.Second) {
-			return "", nil
+			return raft.ClusterID{}, client.GroupStatus{}
 		}
 	}
 }

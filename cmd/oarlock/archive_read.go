@@ -16,6 +16,7 @@ import (
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/s3store"
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/service"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/node/offline"
 	"github.com/oarlock/oarlock/internal/text/units"
 )
@@ -123,13 +124,13 @@ func describeArchive(ctx context.Context, location string, f backupFlags) error 
 	}
 	if f.until != "" {
 		info, err := archive.Export(ctx, store, at, io.Discard)
-		if err == nil && f.check && len(info.Parts) == 0 && at.Group == 0 {
-			err = checkForShards(ctx, store, at)
-		}
 		if err != nil {
 			return withPartialAdvice(err)
 		}
-		return f.print(info)
+		if err := f.print(info); err != nil || len(info.Parts) > 0 {
+			return err
+		}
+		return f.checkForShards(ctx, store, at)
 	}
 	describe := archive.Describe
 	if f.check {
@@ -139,28 +140,33 @@ func describeArchive(ctx context.Context, location string, f backupFlags) error 
 	if info.Objects == 0 {
 		return withFolders(ctx, store, err)
 	}
-	if info.Warning != "" {
-		defer warnOfArchive(info.Warning) // after the description, which can be long
-	}
-	if f.check && err == nil && len(info.Others) == 0 {
-		err = checkForShards(ctx, store, at)
-	}
 	loadAt := func(at time.Time) ([]backup.ShardSet, error) { return readArchivedSets(ctx, store, at) }
-	err = errors.Join(f.showArchive(info, loadSets, loadAt, f.check && err == nil), err)
-	if err == nil && f.check && info.Warning != "" && !f.partial {
-		return withCode(exitNoResult, errors.New("the archive is intact, but may be incomplete; to accept that, pass --partial"))
+	switch err = errors.Join(f.showArchive(info, loadSets, loadAt, f.check && err == nil), err); {
+	case err != nil:
+		return err
+	case info.Warning != "":
+		return f.judgeLack(fmt.Errorf("the archive may be incomplete: %s", info.Warning))
+	case len(info.Others) == 0:
+		return f.checkForShards(ctx, store, at)
 	}
-	return err
+	return nil
 }
 
-// checkForShards warns if a state of an archive with one group lacks its cluster's shards. It reads the whole state,
-// because the last entry may be the one that records the catalog.
-func checkForShards(ctx context.Context, store archive.Store, at archive.Point) error {
-	return archive.Read(ctx, store, archive.Point{Index: at.Index, Time: at.Time}, func(from io.Reader) error {
-		info, err := backup.Check(from)
-		warnOfShards(info.LacksShards)
+// checkForShards is the part of --check that finds out whether a state of an archive with one group lacks its cluster's
+// shards. It reads the whole state, because the last entry may be the one that records the catalog.
+func (f *backupFlags) checkForShards(ctx context.Context, store archive.Store, at archive.Point) error {
+	if !f.check || at.Group != 0 {
+		return nil
+	}
+	var info backup.Info
+	err := archive.Read(ctx, store, archive.Point{Index: at.Index, Time: at.Time}, func(from io.Reader) (err error) {
+		info, err = backup.Check(from)
 		return err
 	})
+	if err != nil {
+		return err
+	}
+	return f.judgeLack(node.MissingFrom(info))
 }
 
 // withFolders adds the folders of a bucket to the error for a location without an archive. With {cluster} in the

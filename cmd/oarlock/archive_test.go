@@ -14,6 +14,7 @@ import (
 
 	"github.com/oarlock/oarlock/archive"
 	"github.com/oarlock/oarlock/internal/slowtest"
+	"github.com/oarlock/oarlock/internal/testcluster"
 )
 
 func TestArchiveSurvivesKillsAndEveryCommandReadsIt(t *testing.T) {
@@ -122,6 +123,21 @@ func TestEachGroupIsArchivedAndRolledBackOnItsOwn(t *testing.T) {
 	delete(c.nodes, archiverID)
 	other, _ := c.servers[2].GroupStatus(2)
 	require.Zero(t, other.LastBackup)
+
+	unmounted := filepath.Join(t.TempDir(), "archive")
+	eventually(t, "every member knows of the archive", func() error {
+		for _, id := range groupMembers[3] {
+			if g, _ := c.servers[id].GroupStatus(3); g.LastBackup.IsZero() {
+				return errors.New("not yet")
+			}
+		}
+		return nil
+	})
+	oarlock(t, "archive", c.path, unmounted, "--group", "3").fails(t, exitFailed, "mount the archive's disk")
+	require.NoDirExists(t, unmounted)
+	second := exec.Command(binary, "archive", c.path, unmounted, "--group", "3", "--new")
+	defer runInBackground(t, second, second.Start).kill()
+	testcluster.Wait(t, "--new begins an archive", func() bool { return !isEmptyDirectory(unmounted) })
 
 	oarlock(t, "archive", c.path, dir, "--group", "2").fails(t, exitFailed, "is the archive of group 3")
 	oarlock(t, "rollback", c.path, dir, confirm, "--group", "2").fails(t, exitFailed, "belongs to group 3")

@@ -68,7 +68,7 @@ func (f *backupFlags) openArchive(ctx context.Context, location string) (store a
 func readArchivedSets(ctx context.Context, store archive.Store, at time.Time) ([]backup.ShardSet, error) {
 	var file bytes.Buffer
 	machine := catalog.NewMachine(func() {})
-	info, err := archive.Export(ctx, store, archive.Point{Group: catalog.Group, Time: at}, &file)
+	info, err := archive.Export(ctx, store, archive.Point{Group: catalog.Group, Time: at, Partial: true}, &file)
 	if err == nil {
 		_, err = apply.Replay(bytes.NewReader(file.Bytes()), info.Last, machine, io.Discard)
 	}

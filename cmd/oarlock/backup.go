@@ -268,13 +268,16 @@ func describeBackup(path string, f backupFlags) error {
 	if f.start == nil && path != stdioName && isRegular(path) {
 		f.start = readBackupStart(path, f.check)
 	}
-	defer warnOfShards(info.LacksShards || f.start != nil && f.start.lacksShards)
+	info.LacksShards = info.LacksShards || f.start != nil && f.start.lacksShards
 	if f.start != nil && f.start.err != nil {
 		fmt.Fprintf(stderr, "warning: cannot read the backup's level of rules: %v\n", f.start.err)
 	}
 	nameShardsOf(info.Shards)
 	if !f.group.isSet() {
-		return f.print(info)
+		if err := f.print(info); err != nil {
+			return err
+		}
+		return f.judgeLack(node.MissingFrom(info))
 	}
 	if f.group.shard != "" {
 		if err := f.group.findIn(info.Shards); err != nil {
@@ -309,11 +312,16 @@ func (f *backupFlags) print(info backup.Info) error {
 	return printJSON(view)
 }
 
-func warnOfShards(lacksShards bool) {
-	if lacksShards {
-		fmt.Fprintln(stderr, "warning: the backup holds only group 1, and lacks the shards of its cluster; "+
-			"to include them, take a new backup, without --group")
+// judgeLack fails --check for an intact backup or archive that lacks something, unless --partial accepts that. lack may be nil.
+func (f *backupFlags) judgeLack(lack error) error {
+	switch {
+	case lack == nil:
+	case f.check && !f.partial:
+		return withCode(exitNoResult, fmt.Errorf("%w; the rest is intact: to accept that, pass --partial", lack))
+	default:
+		fmt.Fprintf(stderr, "warning: %v; a restore needs --partial\n", lack)
 	}
+	return nil
 }
 
 // backupStart is what the beginning of a backup's first group shows.

@@ -10,6 +10,7 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"github.com/oarlock/oarlock/archive"
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/text/units"
 	"github.com/oarlock/oarlock/raft"
@@ -41,6 +42,8 @@ func printMissing(to io.Writer, missing []backup.Missing) {
 func withPartialAdvice(err error) error {
 	var late *backup.TimeError
 	switch {
+	case errors.Is(err, archive.ErrEndsEarly):
+		return fmt.Errorf("%w, with --partial", err)
 	case !errors.Is(err, backup.ErrMissing):
 		return err
 	case errors.As(err, &late) && late.After.IsZero() && !late.Before.IsZero():
@@ -81,9 +84,6 @@ func printBackupSet(info backup.Info, whole bool) error {
 	}
 	printBackupShards(w, info)
 	printMissing(w, info.Missing)
-	if len(info.Missing) > 0 {
-		defer fmt.Fprintln(stderr, "warning: the backup lacks groups, so a restore needs --partial")
-	}
 	return w.Flush()
 }
 

@@ -32,7 +32,7 @@ func (f *restoreFlags) addFlags(c *cobra.Command) {
 	c.Flags().StringVar(&f.from, "from-backup", "", "create the first server of a new cluster from this backup file or archive (-: standard input)")
 	c.Flags().StringVar(&f.until, "until", "",
 		"with --from-backup: restore the state as of this log index or time (2026-01-31T14:05:00Z)")
-	c.Flags().BoolVar(&f.partial, "partial", false, "with --from-backup: accept a backup that lacks groups")
+	c.Flags().BoolVar(&f.partial, "partial", false, "with --from-backup: accept a backup that lacks groups, or their newest writes")
 	c.Flags().BoolVar(&f.withoutShards, "without-shards", false, "with --from-backup: leave the data of the shards to a later rollback")
 }
 
@@ -81,7 +81,6 @@ func (f *restoreFlags) restore(ctx context.Context, path string, conf *config.Co
 		return fmt.Errorf("server %d: %w; nothing was changed", m.ID, err)
 	}
 	if asJSON {
-		warnOfShards(info.LacksShards)
 		result := initObject(conf, m)
 		result["backup"] = backupObject(info, true)
 		return printJSON(result)
@@ -100,7 +99,9 @@ func (f *restoreFlags) restore(ctx context.Context, path string, conf *config.Co
 			fmt.Fprintf(stderr, "the state is as of %s\n", formatExactTime(at)) // Scripts parse standard output.
 		}
 	}
-	warnOfShards(info.LacksShards)
+	if info.LacksShards {
+		fmt.Fprintln(stdout, "the backup lacks the shards of its cluster, so the new cluster has none")
+	}
 	if info.Application != "" {
 		fmt.Fprintf(stdout, "application: %s\n", describeApplication(info.Application, info.Version))
 	}

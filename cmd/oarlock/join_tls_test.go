@@ -55,6 +55,10 @@ func TestJoinTakesOverTheSharedSettingsWhichAReaderCannotSee(t *testing.T) {
 	require.Eventually(t, func() bool { return asReader("status", c.path).code == 0 }, time.Minute, 50*time.Millisecond)
 
 	path := filepath.Join(t.TempDir(), "two.toml")
+	untrusted := newSigner(t).sign("two", config.ServerURI(c.conf.Cluster))
+	asReader("join", path, "2", "--from", at(0), "--address", at(1), "--client-address", at(2),
+		"--server-certificate", untrusted.Certificate, "--server-key", untrusted.Key).fails(t, exitFailed, "cannot take over the settings")
+	require.NoFileExists(t, path)
 	joined := asReader("join", path, "2", "--from", at(0), "--address", at(1), "--client-address", at(2),
 		"--server-certificate", own.Certificate, "--server-key", own.Key)
 	joined.succeeds(t)

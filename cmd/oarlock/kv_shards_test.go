@@ -15,7 +15,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/oarlock/oarlock/archive"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/keyspace"
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/lock"
@@ -162,20 +161,26 @@ func TestShardsOnDiskSurviveACrashAndAShardThatFailsFailsTheCommand(t *testing.T
 	require.ErrorContains(t, checkFileLimit(dirs[0]+"0", 5*filesPerShard-1), "5 shards on disk need a limit of 160 open files")
 }
 
-func TestBackupOfOnlyGroupOneWarnsThatItLacksTheShards(t *testing.T) {
+func TestBackupOfOnlyGroupOneIsNoBackupOfAClusterWithShards(t *testing.T) {
 	slowtest.Mark(t)
 	t.Parallel()
 	c := startedCluster(t, 1)
-	check := func(warns bool, flags ...string) {
+	check := func(lacks bool, flags ...string) {
 		dir := t.TempDir()
 		file := filepath.Join(dir, "backup")
 		oarlock(t, append([]string{"backup", c.path, file}, flags...)...).succeeds(t)
-		for _, args := range [][]string{
-			{"backup", "--info"}, {"backup", "--check"}, {"init", filepath.Join(dir, "new.toml"), "--members", "1", "--from-backup"},
+		described := oarlock(t, "backup", "--info", file)
+		described.succeeds(t)
+		require.Equal(t, lacks, strings.Contains(described.stderr, "lacks the shards"), flags)
+		for code, args := range map[int][]string{
+			exitNoResult: {"backup", "--check", file},
+			exitFailed:   {"init", filepath.Join(dir, "new.toml"), "--members", "1", "--from-backup", file},
 		} {
-			result := oarlock(t, append(args, file)...)
-			result.succeeds(t)
-			require.Equal(t, warns, strings.Contains(result.stderr, "lacks the shards"), "%v, %v", flags, args)
+			if lacks {
+				oarlock(t, args...).fails(t, code, "lacks the shards")
+				args = append(args, "--partial")
+			}
+			oarlock(t, args...).succeeds(t)
 		}
 	}
 	check(false)
@@ -184,14 +189,13 @@ func TestBackupOfOnlyGroupOneWarnsThatItLacksTheShards(t *testing.T) {
 	defer runInBackground(t, command, command.Start).kill()
 	// The archive's full backup precedes the catalog.
 	testcluster.Wait(t, "the archive has a full backup", func() bool { return oarlock(t, "backup", "--check", dir).code == 0 })
-	require.Error(t, checkForShards(t.Context(), archive.Directory(t.TempDir()), archive.Point{}))
 	c.createKeyValueShards("users", 2)
 	check(true, "--group", "1", "--history") // Only the entries show the catalog.
 	check(true, "--group", "1")
 	check(false)
 
-	eventually(t, "the check of the archive warns", func() error {
-		if result := oarlock(t, "backup", "--check", dir); result.code != 0 || !strings.Contains(result.stderr, "lacks the shards") {
+	eventually(t, "the check of the archive fails", func() error {
+		if result := oarlock(t, "backup", "--check", dir); result.code != exitNoResult || !strings.Contains(result.stderr, "lacks the shards") {
 			return fmt.Errorf("%+v", result)
 		}
 		return nil

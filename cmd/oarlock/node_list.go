@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -37,6 +38,7 @@ type listFlags struct {
 	options  launch.Options
 	members  string
 	until    string
+	lost     string
 	settings []string
 }
 
@@ -50,7 +52,7 @@ func withListFlags(c *cobra.Command, witness *bool) *cobra.Command {
 	f.StringVar(&o.Listen, "listen", "", "address to listen on, if it differs from the one in --members")
 	f.BoolVar(&o.Insecure, "insecure", false, "accept connections from other machines without TLS (with --members)")
 	f.BoolVar(&o.NoBootstrap, "no-bootstrap", false, "never create or restore a cluster (with --members)")
-	f.BoolVar(&o.ReplaceDisk, "replace-disk", false, "replace this server's lost store with an empty one (with --members)")
+	f.StringVar(&l.lost, "replace-disk", "", "replace the lost `STORE`, whose id a start without this flag prints (with --members)")
 	f.StringVar(&o.InitialBackup, "from-backup", "", "backup or archive that a new cluster starts from (with --members)")
 	f.StringArrayVar(&l.settings, "set", nil, "set a key of the configuration file, as KEY=VALUE; repeatable (with --members)")
 	f.StringVar(&l.until, "until", "", "with --from-backup: "+untilHelp)
@@ -98,6 +100,11 @@ func (l *listFlags) parse(c *cobra.Command, given []string) ([]raft.Member, erro
 	}
 	o.Until = archive.Point{Index: until.Until, Time: until.UntilTime}
 	o.UntilText = l.until
+	if o.ReplaceDisk = l.lost != ""; o.ReplaceDisk {
+		if o.LostStore, err = raft.ParseStoreID(l.lost); err != nil || o.LostStore.IsZero() {
+			return nil, fmt.Errorf("--replace-disk: %q is not the id of a store; a start without this flag prints the id of the lost one", l.lost)
+		}
+	}
 	members, err := launch.ParseMembers(l.members)
 	if err != nil {
 		return nil, fmt.Errorf("--members: %w", err)
@@ -189,7 +196,10 @@ func (e flagNamesError) Unwrap() error { return e.error }
 func (e flagNamesError) Error() string {
 	return strings.NewReplacer(
 		"Options.SettingsFile", "--settings", // This must precede its prefix.
-		"Options.Cluster", "--cluster", "Options.Dir", "--data", "Options.Settings", "--set", "Options.ReplaceDisk", "--replace-disk",
+		"Options.Cluster", "--cluster", "Options.Dir", "--data", "Options.Settings", "--set", "Options.ReplaceDisk", "--replace-disk STORE",
 		"Options.NoBootstrap", "--no-bootstrap", "Options.InitialBackup", "--from-backup",
-	).Replace(e.error.Error())
+	).Replace(replaceAdvice.ReplaceAllString(e.error.Error(), `--replace-disk $2, or $1`))
 }
+
+// replaceAdvice matches the library's advice for a lost store, and that store's id.
+var replaceAdvice = regexp.MustCompile(`Options\.ReplaceDisk, or (replace_store = "([^"]+)")`)

@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -13,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/internal/slowtest"
+	"github.com/oarlock/oarlock/raft"
 )
 
 // runUntilTestEnds starts a process with additional environment variables, and shows its output if the test fails.
@@ -144,9 +146,15 @@ func TestNodeOfAListReplacesALostDiskOnlyWithTheFlag(t *testing.T) {
 	third.kill()
 	require.NoError(t, os.RemoveAll(c.data(3)))
 
-	oarlock(t, c.args(3)...).fails(t, exitServerConfig, "--replace-disk")
+	refused := oarlock(t, c.args(3)...)
+	refused.fails(t, exitServerConfig, "--replace-disk")
 	require.NoFileExists(t, c.config(3))
-	c.start(3, "--replace-disk", "--no-bootstrap")
+	advised := strings.Fields(regexp.MustCompile(`--replace-disk [0-9a-f-]{36}`).FindString(refused.stderr))
+	require.Len(t, advised, 2, refused.stderr)
+	oarlock(t, append(c.args(3), "--replace-disk=true")...).fails(t, exitServerUsage, "is not the id of a store")
+	other := raft.StoreID{1}.String()
+	oarlock(t, append(c.args(3), "--replace-disk", other)...).fails(t, exitServerConfig, advised[1])
+	c.start(3, append(advised, "--no-bootstrap")...)
 	c.awaitReady(3)
 	require.Equal(t, "hello\n", oarlock(t, "kv", "-c", c.config(3), "get", "greeting").succeeds(t))
 }

@@ -154,7 +154,7 @@ func TestShardWithoutAnyCopyIsRecoveredEmptyOrFromABackup(t *testing.T) {
 	old.runConfirmed("recover", old.dataDir(1), "--to", file).fails(t, exitFailed, "no usable copy of", "--partial")
 	old.runConfirmed("recover", old.dataDir(1), "--to", file, "--partial").succeeds(t)
 
-	require.Contains(t, oarlock(t, "backup", "--check", file).stderr, "a restore needs --partial")
+	oarlock(t, "backup", "--check", file).fails(t, exitNoResult, "pass --partial")
 	c := restorePartly(t, "shard ", file)
 	for i, source := range [][]string{{"--empty"}, {"--from-backup", earlier, "--other-cluster"}} {
 		args := []string{"recover", c.path, "--group", fmt.Sprint(lost[i])}
@@ -176,7 +176,7 @@ func TestShardWithoutAnyCopyIsRecoveredEmptyOrFromABackup(t *testing.T) {
 func (c *testCluster) archiveWrite(group raft.GroupID, word string) (dir string) {
 	c.appendToShards("users", word)
 	dir = filepath.Join(c.t.TempDir(), "archive")
-	command := exec.Command(binary, "archive", c.path, dir)
+	command := exec.Command(binary, "archive", c.path, dir, "--new")
 	defer runInBackground(c.t, command, command.Start).kill()
 	testcluster.Wait(c.t, "the archive has the shard", func() bool {
 		info, err := archive.Export(c.t.Context(), archive.Directory(dir), archive.Point{}, io.Discard)

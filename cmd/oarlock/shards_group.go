@@ -77,11 +77,16 @@ type shardFilter struct {
 func newGroupList() *cobra.Command {
 	var f shardFilter
 	c := new(memberFlags).newAdminCommand("list [CONFIG]", "List the shards and their servers", "", func(g *adminCall, _ []string) error {
-		rows, err := f.selectShards(g)
+		var observed map[raft.GroupID]string
+		var incomplete error
+		if f.problems {
+			observed, incomplete = g.observeShardProblems()
+		}
+		rows, err := f.selectShards(g, observed)
 		if err != nil {
 			return err
 		}
-		return f.printPage(g, rows)
+		return cmp.Or(f.printPage(g, rows), incomplete)
 	})
 	c.Flags().StringVar(&f.set, "set", "", "list only the shards of this set")
 	c.Flags().Uint64Var(&f.server, "server", 0, "list only the shards that server `ID` has or is to get")
@@ -91,16 +96,12 @@ func newGroupList() *cobra.Command {
 	return c
 }
 
-func (f *shardFilter) selectShards(g *adminCall) (rows []shardRow, err error) {
+func (f *shardFilter) selectShards(g *adminCall, observed map[raft.GroupID]string) (rows []shardRow, err error) {
 	sets := make([]client.ShardSetInfo, 1)
 	if f.set == "" {
 		sets, err = g.client.ListShards(g.ctx)
 	} else {
 		sets[0], err = g.findSet(f.set)
-	}
-	var observed map[raft.GroupID]string
-	if f.problems && err == nil {
-		observed = g.observeShardProblems()
 	}
 	rows = []shardRow{}
 	for _, set := range sets {
@@ -115,20 +116,20 @@ func (f *shardFilter) selectShards(g *adminCall) (rows []shardRow, err error) {
 }
 
 // observeShardProblems returns the problems that `oarlock status` shows. The catalog knows only which servers are down, not
-// which replicas have stopped.
-func (g *adminCall) observeShardProblems() map[raft.GroupID]string {
+// which replicas have stopped. With an error, there may be further problems.
+func (g *adminCall) observeShardProblems() (_ map[raft.GroupID]string, incomplete error) {
 	shards := g.cluster.Observe(0, probeTimeout, true).Shards
 	if shards == nil {
-		return nil
+		return nil, nil
 	}
 	if shards.Failure != nil {
-		fmt.Fprintln(stderr, "warning: the list may be incomplete:", shards.Failure)
+		incomplete = withCode(exitNoResult, fmt.Errorf("the list may be incomplete: %w; see `oarlock status`", shards.Failure))
 	}
 	problems := make(map[raft.GroupID]string)
 	for _, p := range shards.Problems {
 		problems[p.Group] = tableCell(strings.Join(p.Notes, "; "))
 	}
-	return problems
+	return problems, incomplete
 }
 
 func (f *shardFilter) printPage(g *adminCall, all []shardRow) error {

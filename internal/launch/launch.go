@@ -131,10 +131,7 @@ func Restore(o Options, file string) (_ *node.Node, err error) {
 		return nil, err
 	}
 	err = o.formatOnce(c, func() error {
-		info, err := c.RestoreFile(o.ID, file, config.RestoreOptions{File: o.dir().ClusterFile()})
-		if err == nil && info.LacksShards && o.Node.Logger != nil {
-			o.Node.Logger.Warn("the restored backup holds only group 1, and lacks the shards of its cluster", "file", file)
-		}
+		_, err := c.RestoreFile(o.ID, file, config.RestoreOptions{File: o.dir().ClusterFile()})
 		return err
 	})
 	if err != nil {

@@ -53,7 +53,7 @@ type Options struct {
 
 	list      *node.List   // set by Run
 	file      settingsFile // set by ReadSettingsFile
-	lostStore raft.StoreID // see node.List.LostStore
+	LostStore raft.StoreID // see node.List.LostStore
 }
 
 // FromConfig returns the options of one member of a configuration.

@@ -94,7 +94,7 @@ func (o *Options) setStartOption(key, value string) (err error) {
 		if o.ReplaceDisk = value != ""; !o.ReplaceDisk {
 			return nil
 		}
-		if o.lostStore, err = raft.ParseStoreID(value); err != nil || o.lostStore.IsZero() {
+		if o.LostStore, err = raft.ParseStoreID(value); err != nil || o.LostStore.IsZero() {
 			return errors.New("is not the id of a store; a start without this key prints the id of the lost one")
 		}
 	}

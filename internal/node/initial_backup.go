@@ -14,7 +14,7 @@ import (
 // This file refuses or reports a List.Backup from which the cluster has not begun. That setting may stay on every server
 // after a restore, so both need proof (design/backups.md#outcomes).
 
-// ErrNotRestored means that the options ask for a restore, but the data directory has a store.
+// ErrNotRestored means that the options or a placed backup ask for a restore, but the data directory has a store.
 var ErrNotRestored = errors.New("the backup cannot be restored")
 
 // refuseNewInitialBackup fails if the store has last started with another backup in its options, or with none. The operator

@@ -153,6 +153,32 @@ func (s *Spec) requireNoOtherCluster(ctx context.Context, p *placedBackup) error
 	return ctx.Err() // A cancelled probe proves nothing.
 }
 
+// refuseNewPlacedBackup fails if the backup beside a store asks for a restore, because the server would serve the old data
+// instead. Only the lowest voter restores such a file, so a stray copy never stops a second server.
+func (s *Spec) refuseNewPlacedBackup() error {
+	dir := s.Self.Dir
+	// Before a store's first start, a crash may have left the file, or a release that only reported it.
+	_, hasStarted, err := dir.BackupSetting()
+	if err != nil || !hasStarted || slices.Index(s.listedVoters(), s.Self.ID) != 0 {
+		return err
+	}
+	if info, err := describeBackupFile(dir.PlacedBackup()); err == nil && s.hasUsed(info) { // No restore leaves an unreadable file.
+		return nil
+	}
+	return fmt.Errorf("%w: %s lies beside a store; %s; to keep the present data, move that file away",
+		ErrNotRestored, dir.PlacedBackup(), s.restoreAdvice())
+}
+
+// hasUsed reports whether this directory was restored from a backup, or has joined a cluster while it had a copy of it.
+func (s *Spec) hasUsed(info backup.Info) bool {
+	source := sourceOf(info.Cluster.String(), info.Taken)
+	if old, _, err := s.Self.Dir.OldCluster(); err == nil && sourceOf(old.Cluster, old.Taken) == source {
+		return true
+	}
+	done, err := describeBackupFile(s.Self.Dir.PlacedBackup() + datadir.DoneSuffix)
+	return err == nil && sourceOf(done.Cluster.String(), done.Taken) == source
+}
+
 // renamePlacedBackup ensures that no later start restores a file in the directory. Call it before a store serves or joins.
 func (s *Spec) renamePlacedBackup(o Options) error {
 	if s.List.Backup != nil { // The setting takes precedence, and may name this very file.

@@ -200,7 +200,15 @@ func TestClusterRestoredFromGroupOneAloneCreatesNewShards(t *testing.T) {
 		_, err := c.Any().Client().Group(1).BackupFile(c.ctx, file, client.BackupOptions{})
 		require.NoError(t, err)
 		c = c.loseAll(name, withStores)
-		c.Add(1)(oarlock.Restore(c.options(1), file))
+		o := c.options(1)
+		if name == "other" {
+			_, err = oarlock.Restore(o, file)
+			require.ErrorContains(t, err, "lacks the shards")
+			o.InitialBackup, o.SettingsFile = file, settingsFile(t, "[start]\npartial = true")
+			c.Add(1)(oarlock.Run(c.ctx, o, oarlock.Member{ID: 1, Address: o.Address}))
+		} else {
+			c.Add(1)(oarlock.Restore(o, file))
+		}
 	}
 	_, err := c.Any().Shards(c.ctx, "users")
 	require.ErrorIs(t, err, oarlock.ErrNoShards)

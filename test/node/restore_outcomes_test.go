@@ -132,7 +132,7 @@ func TestRestoreOfABackupSetIsReportedForADay(t *testing.T) {
 	require.Empty(t, restoreReports(t, c.Address(1)), "the file that is left over has been restored")
 }
 
-func TestBackupBesideAStoreIsReportedUntilTheNextStart(t *testing.T) {
+func TestBackupBesideAStoreIsRefusedUnlessItWasRestored(t *testing.T) {
 	c := newListedCluster(t, 1)
 	saved := c.runAndBackUp(1)
 	file := placeBackup(t, c.Dir(1), saved)
@@ -140,9 +140,11 @@ func TestBackupBesideAStoreIsReportedUntilTheNextStart(t *testing.T) {
 	awaitRestoreReport(t, c.Address(1), file+" was not restored, because only a server that starts from a list")
 	c.Stop(1)
 
-	c.run(1)
-	require.Contains(t, c.reports(1), file+" was not restored, because the data directory already had a store; the file is now "+file+".done")
-	c.Stop(1)
+	for range 2 {
+		_, err := oarlock.Run(c.ctx, c.options(1), c.members...)
+		require.ErrorContains(t, err, file+" lies beside a store")
+	}
+	require.NoError(t, os.Remove(file))
 	c.run(1)
 	require.Empty(t, c.reports(1))
 	c.Stop(1)

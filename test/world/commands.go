@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/oarlock/oarlock/archive"
 	"github.com/oarlock/oarlock/test/world/internal/virtual"
 )
 
@@ -51,6 +52,11 @@ func (w *world) try(args ...string) (output string, err error) {
 	p := w.begin(args...)
 	if err = w.await(p); err != nil {
 		w.logf("    %.300s", strings.ReplaceAll(w.shorten(err.Error()), "\n", " | "))
+	}
+	// After a fault or with a wrong clock, a group can seem to end early. The ledger still judges the restored state.
+	isEarlyEnd := err != nil && strings.Contains(p.Output(), archive.ErrEndsEarly.Error())
+	if isEarlyEnd && !w.faultless && !slices.Contains(args, "--partial") {
+		return w.try(append(slices.Clip(args), "--partial")...)
 	}
 	return p.Output(), err
 }

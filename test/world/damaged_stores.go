@@ -46,7 +46,7 @@ func (w *world) recoverDamaged(ended moment, spared int) {
 	}
 	complete := mustWork || !strings.Contains(output, "warning:")
 	if !complete && (hasShards(w.shape) || w.model) { // An early state may lack the shards, or need an earlier release.
-		w.must("backup", "--check", file)
+		w.must("backup", "--check", file, "--partial")
 		return
 	}
 	s, err := w.restore(file)

@@ -85,13 +85,32 @@ func (w *world) placeBesideAStore(file string) {
 	content, err := os.ReadFile(file)
 	w.own(errors.Join(err, os.WriteFile(s.placedFile(), content, 0o600)))
 	w.stop(s)
+	isLowest := s.way == fromList && s.id == slices.Min(append(s.initialMembers(), s.id)) && s.id != s.cluster.spareID
+	s.mayEnd = isLowest
 	w.start(s)
+	if isLowest {
+		w.requireRefusedBackup(s)
+		return
+	}
 	w.require(w.eventually(func() error {
 		if output, _ := w.try("status", w.cluster.file); !strings.Contains(output, placedName+" was not restored") {
 			return errors.New(output)
 		}
 		return nil
 	}), ruleTruth, "a skipped restore is not reported")
+}
+
+// requireRefusedBackup waits until a server has refused the backup beside its store, and then starts it without that file.
+func (w *world) requireRefusedBackup(s *server) {
+	w.require(w.eventually(func() error {
+		if s.process.Alive() || !strings.Contains(s.process.Output(), placedName+" lies beside a store") {
+			return errors.New(lastLines(s.process))
+		}
+		return nil
+	}), ruleTruth, "a server serves other data in the place of a restore")
+	w.kill(s)
+	w.own(os.Remove(s.placedFile()))
+	w.start(s)
 }
 
 // checkRestoreReports compares what the servers of a new cluster report with how it has begun.

@@ -66,7 +66,9 @@ func (w *world) namePod(s *server) {
 
 // serve is the main function of a server's process.
 func (w *world) serve(s *server) (status int) {
-	if (w.model || w.groups > 1 || w.isSlowed(s)) && !(s.isWitness() && w.oneIn(2)) { // A witness needs only the command.
+	needsProgram := (w.model || w.groups > 1 || w.isSlowed(s)) && !(s.isWitness() && w.oneIn(2)) // A witness needs only the command.
+	replacesAnyStore := s.way == fromList && s.replaceDisk                                       // The command would need the id of one.
+	if needsProgram || replacesAnyStore {
 		return w.embed(s)
 	}
 	args := []string{"node", s.file, s.String()}
@@ -115,7 +117,7 @@ func (w *world) listArguments(s *server) []string {
 	c := s.cluster
 	args := []string{
 		"node", s.String(), "--members", strings.Join(members, ","), "--cluster", c.id.String(), "--data", s.dir(),
-		fmt.Sprint("--replace-disk=", s.replaceDisk), fmt.Sprint("--no-bootstrap=", c.noBootstrap),
+		fmt.Sprint("--no-bootstrap=", c.noBootstrap),
 	}
 	if c.initialBackup != "" {
 		args = append(args, "--from-backup", c.initialBackup)

@@ -13,6 +13,9 @@ import (
 // PlacedBackupName is the name under which an operator puts a backup into an empty directory, to have it restored.
 const PlacedBackupName = "restore.backup"
 
+// DoneSuffix follows PlacedBackupName once a server has dealt with the file.
+const DoneSuffix = ".done"
+
 // PlacedBackup returns the path of the file PlacedBackupName.
 func (d Dir) PlacedBackup() string { return d.Path(PlacedBackupName) }
 
@@ -60,14 +63,14 @@ func openFiles() (files []os.FileInfo, known bool) {
 // RenamePlacedBackup durably renames the placed backup, and returns its new path. It replaces no earlier one, which may
 // be the only copy of its data.
 func (d Dir) RenamePlacedBackup() (string, error) {
-	path := d.PlacedBackup() + ".done"
+	path := d.PlacedBackup() + DoneSuffix
 	for number := 2; ; number++ {
 		if taken, err := exists(path); err != nil {
 			return "", err
 		} else if !taken {
 			break
 		}
-		path = fmt.Sprint(d.PlacedBackup(), ".done.", number)
+		path = fmt.Sprint(d.PlacedBackup(), DoneSuffix, ".", number)
 	}
 	if err := os.Rename(d.PlacedBackup(), path); err != nil {
 		return "", err

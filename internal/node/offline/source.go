@@ -146,6 +146,10 @@ func (s Source) WithGroup(ctx context.Context, state *catalog.State, group raft.
 	byName.At.Partial = false
 	byName.At.Omit = func(set string, shard int) bool { return set != record.Set || shard != record.Shard }
 	err := byName.WithParts(ctx, scratch, use)
+	if errors.Is(err, archive.ErrEndsEarly) && s.At.Partial { // The shard has a state, so Partial cannot leave it out.
+		byName.At.Partial = true
+		err = byName.WithParts(ctx, scratch, use)
+	}
 	if errors.Is(err, archive.ErrUnreachable) || errors.Is(err, archive.ErrEmpty) { // The group may have the state, although the catalog lacks it.
 		return byID.WithParts(ctx, scratch, use)
 	}

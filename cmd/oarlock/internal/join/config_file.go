@@ -166,7 +166,9 @@ func (r *Request) createConfig() (*config.Config, configEdit, error) {
 	if err := cmp.Or(conf.Validate(), checkProtection(conf, m)); err != nil {
 		return nil, file, usage(err)
 	}
-	conf, file.notes = r.withSharedSettings(conf)
+	if conf, file.notes, err = r.withSharedSettings(conf); err != nil {
+		return nil, file, err
+	}
 	if err := service.WriteConfig(conf, m, path); err != nil {
 		return nil, file, err
 	}
