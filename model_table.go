@@ -24,8 +24,9 @@ func (t *Table[K, V]) Get(key K) (row V, found bool) { return (*typed.Table[K, V
 // Put stores a copy of row, in place of any row with the same key.
 //
 // Put fails if the table is not active yet, if an encoding method of the row fails, if the key exceeds 64 KiB or a
-// field 16 MiB, or if a protobuf message has unknown fields, extensions or new text that is not UTF-8. The command then ends
-// there, and its caller gets a *Refused. Its earlier changes stay, unless the model is atomic.
+// field 16 MiB, if a recursive row exceeds 100 levels or a million nested values, or if a protobuf message has unknown fields,
+// extensions or new text that is not UTF-8. The command then ends there, and its caller gets a *Refused. Its earlier changes
+// stay, unless the model is atomic.
 func (t *Table[K, V]) Put(key K, row V) { (*typed.Table[K, V])(t).Put(key, row) }
 
 // Delete removes the row with the given key, and reports whether there was one.

@@ -25,7 +25,7 @@ func (n *node) adopt(ours, theirs string) bool {
 	switch {
 	case ours == theirs:
 		return true
-	case n == nil || n.optional || strings.HasPrefix(ours, "^"):
+	case n == nil || n.optional || strings.HasPrefix(ours, recursionMark):
 		return false
 	case n.hasLoneEncoder() && theirs == n.kind.String():
 		n.ignoresEncoder = true

@@ -17,16 +17,19 @@ func (s *hiddenSums) add(t reflect.Type, hash hiddenHash) {
 }
 
 // addColumns adds the sums of the columns at and below n, which belongs to the column in.
-func (s *hiddenSums) addColumns(n *node, in *column) {
+func (s *hiddenSums) addColumns(n *node, in *column, seen map[*node]bool) {
 	switch {
 	case n.hidesData:
 		s.add(n.typ, in.hidden)
+	case n.path == "" || seen[n]:
 	case n.numbered:
+		seen[n] = true
 		for _, f := range n.stored {
-			s.addColumns(f.node, f.column)
+			s.addColumns(f.node, f.column, seen)
 		}
-	case n.path != "" && n.elem != nil:
-		s.addColumns(n.elem, in)
+	case n.elem != nil:
+		seen[n] = true
+		s.addColumns(n.elem, in, seen)
 	}
 }
 

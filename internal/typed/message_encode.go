@@ -29,8 +29,7 @@ var (
 // message appends the addressable struct v.
 func (e *encoder) message(n *node, v reflect.Value) error {
 	if e.format == rowFormat {
-		e.storedMessage(n, messageIn(v))
-		return nil
+		return e.storedMessage(n, messageIn(v))
 	}
 	w := wireEncoder{isArgument: e.format == commandFormat, allowsInvalidText: e.allowsInvalidText}
 	err := w.message(n, messageIn(v))

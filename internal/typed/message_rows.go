@@ -11,48 +11,80 @@ import (
 
 // In a row, a message has the bytes of a struct, so the hash needs no code for it.
 
-// storedMessage is numberedFields for a message. Rows are not recursive, and have no methods in there, so it cannot fail.
-// It only notes flaws.
-func (e *encoder) storedMessage(n *node, m protoreflect.Message) {
+// storedMessage is numberedFields for a message. That has no methods inside, so only the limits of rowNesting can fail it.
+func (e *encoder) storedMessage(n *node, m protoreflect.Message) error {
 	header, count := len(e.out), 0
 	e.out = appendLength(e.out, len(n.stored), mapCodes)
 	for _, f := range n.stored {
-		if v, ok := f.proto.valueIn(m); ok {
-			e.out = appendShortestUint(e.out, f.column.number)
-			e.storedField(n, f.proto, v)
-			count++
+		v, ok := f.proto.valueIn(m)
+		if !ok {
+			continue
 		}
+		if f.node.nests && !e.nesting.enter(f.node, f.proto.lengthOf(v)) {
+			return errTooDeep
+		}
+		e.out = appendShortestUint(e.out, f.column.number)
+		if err := e.storedField(n, f.proto, v); err != nil {
+			return err
+		}
+		if f.node.nests {
+			e.nesting.leave()
+		}
+		count++
 	}
 	e.setFieldCount(n, header, count)
 	e.noteUnknownFields(n, m)
+	return nil
 }
 
-func (e *encoder) storedField(n *node, p *protoField, v protoreflect.Value) {
+// lengthOf returns the number of values in a field that is set.
+func (p *protoField) lengthOf(v protoreflect.Value) int {
 	switch p.shape {
-	case plainShape:
-		e.storedValue(n, p, v)
+	case listShape:
+		return v.List().Len()
+	case mapShape:
+		return v.Map().Len()
+	default:
+		return 1
+	}
+}
+
+func (e *encoder) storedField(n *node, p *protoField, v protoreflect.Value) error {
+	switch p.shape {
+	case listShape:
+		return e.storedList(n, p, v.List())
+	case mapShape:
+		return e.storedMap(n, p, entriesOf(v.Map()))
 	case optionalShape:
 		e.out = append(e.out, optionalCode)
-		e.storedValue(n, p, v)
-	case listShape:
-		list := v.List()
-		e.out = appendLength(e.out, list.Len(), arrayCodes)
-		for i := range list.Len() {
-			e.storedValue(n, p, list.Get(i))
-		}
-	case mapShape:
-		entries := entriesOf(v.Map())
-		starts := make([]int, len(entries))
-		e.out = appendLength(e.out, len(entries), mapCodes)
-		for i, entry := range entries {
-			starts[i] = len(e.out)
-			e.storedScalar(n, p.number, p.keyKind, entry.key)
-			e.storedValue(n, p, entry.value)
-		}
-		if len(starts) > 1 {
-			e.sortEntries(starts)
+	}
+	return e.storedValue(n, p, v)
+}
+
+func (e *encoder) storedList(n *node, p *protoField, list protoreflect.List) error {
+	e.out = appendLength(e.out, list.Len(), arrayCodes)
+	for i := range list.Len() {
+		if err := e.storedValue(n, p, list.Get(i)); err != nil {
+			return err
 		}
 	}
+	return nil
+}
+
+func (e *encoder) storedMap(n *node, p *protoField, entries []protoEntry) error {
+	starts := make([]int, len(entries))
+	e.out = appendLength(e.out, len(entries), mapCodes)
+	for i, entry := range entries {
+		starts[i] = len(e.out)
+		e.storedScalar(n, p.number, p.keyKind, entry.key)
+		if err := e.storedValue(n, p, entry.value); err != nil {
+			return err
+		}
+	}
+	if len(starts) > 1 {
+		e.sortEntries(starts)
+	}
+	return nil
 }
 
 type protoEntry struct{ key, value protoreflect.Value }
@@ -66,12 +98,12 @@ func entriesOf(m protoreflect.Map) []protoEntry {
 	return entries
 }
 
-func (e *encoder) storedValue(n *node, p *protoField, v protoreflect.Value) {
+func (e *encoder) storedValue(n *node, p *protoField, v protoreflect.Value) error {
 	if p.message != nil {
-		e.storedMessage(p.message, v.Message())
-	} else {
-		e.storedScalar(n, p.number, p.kind, v)
+		return e.storedMessage(p.message, v.Message())
 	}
+	e.storedScalar(n, p.number, p.kind, v)
+	return nil
 }
 
 // storedScalar appends a value or a key of a field of the message n.

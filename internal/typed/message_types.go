@@ -161,7 +161,7 @@ func (r *tree) buildMessage(m protoreflect.Message, path string) (n *node, recur
 	}
 	isSame := func(n *node) bool { return n.descriptor != nil && n.descriptor.FullName() == name }
 	if i := slices.IndexFunc(r.ancestors, isSame); i >= 0 && path != "" {
-		return r.ancestors[i], "^" + r.ancestors[i].path
+		return r.ancestors[i], recursionMark + r.ancestors[i].path
 	}
 	n = newMessageNode(reflect.TypeOf(m.Interface()).Elem(), path)
 	n.descriptor, n.dropped, r.hasMessage = m.Descriptor(), r.messages.droppedIn(name), true
@@ -247,7 +247,7 @@ func (m messageNodes) addDescribedField(n *node, name string, active activeItems
 	} else if key, isMap := strings.CutPrefix(container, "map["); isMap {
 		p.shape, p.keyKind, text = mapShape, kindNamed(key), element
 	}
-	text, ancestor, isRecursive := strings.Cut(strings.TrimPrefix(text, optionalMark), "^")
+	text, ancestor, isRecursive := strings.Cut(strings.TrimPrefix(text, optionalMark), recursionMark)
 	p.kind = kindNamed(text)
 	n.addField(p)
 	if isRecursive {

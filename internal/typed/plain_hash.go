@@ -20,36 +20,49 @@ func (s *State) plainFields(h *hasher, sum uint64) uint64 {
 
 // encodedColumnsSum returns the share in Hash of the columns that depend on a value which encodes itself.
 func (s *State) encodedColumnsSum() (sum uint64) {
-	found := map[*column]bool{}
+	w := encodedColumns{map[*column]bool{}, map[columnVisit]bool{}}
 	for _, t := range s.tables.tables {
 		if t.codec != nil {
-			findEncodedColumns(t.codec.root, t.codec.columns[0], false, found)
+			w.find(t.codec.root, t.codec.columns[0], false)
 		}
 	}
-	for c := range found {
+	for c := range w.found {
 		sum += c.sum
 	}
 	return sum
 }
 
-// findEncodedColumns adds such columns at and below n, which belongs to the column in. The key of a map is part of the place
-// of everything below it.
-func findEncodedColumns(n *node, in *column, isBelowKey bool, found map[*column]bool) {
+// encodedColumns finds such columns.
+type encodedColumns struct {
+	found map[*column]bool
+	seen  map[columnVisit]bool // for recursive types
+}
+
+type columnVisit struct {
+	node       *node
+	in         *column
+	isBelowKey bool
+}
+
+// find adds those at and below n, which belongs to the column in. The key of a map is part of the place of everything below it.
+func (w encodedColumns) find(n *node, in *column, isBelowKey bool) {
+	visit := columnVisit{n, in, isBelowKey}
+	if w.seen[visit] {
+		return
+	}
+	w.seen[visit] = true
 	switch {
 	case n.numbered:
 		for _, f := range n.stored {
-			findEncodedColumns(f.node, f.column, isBelowKey, found)
+			w.find(f.node, f.column, isBelowKey)
 		}
 	case n.path != "" && n.elem != nil:
-		if n.key != nil && hasEncodedPart(n.key, map[*node]bool{}) {
-			isBelowKey = true
-		}
-		findEncodedColumns(n.elem, in, isBelowKey, found)
+		w.find(n.elem, in, isBelowKey || hasEncodedPart(n.key, map[*node]bool{}))
 	case hasEncodedPart(n, map[*node]bool{}):
-		found[in] = true
+		w.found[in] = true
 	}
 	if isBelowKey {
-		found[in] = true
+		w.found[in] = true
 	}
 }
 

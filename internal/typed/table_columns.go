@@ -7,6 +7,7 @@ import (
 
 // A column is a table, or a field at any depth of its rows.
 type column struct {
+	item   string // of the schema
 	number uint64
 	columnSums
 }
@@ -14,6 +15,7 @@ type column struct {
 // columnSums has the sums of the hashes of a column's values.
 type columnSums struct {
 	sum    uint64
+	nested uint64 // the part of sum that recursive fields enclose
 	hidden hiddenHash
 }
 
@@ -34,7 +36,7 @@ func (s *tableSet) codecsUnder(active []string, before numbering) (codecs []*row
 		c := before.columns[item]
 		if c == nil {
 			after.last++
-			c = &column{number: after.last}
+			c = &column{item: item, number: after.last}
 		}
 		after.columns[item] = c
 		return c
@@ -48,28 +50,37 @@ func (s *tableSet) codecsUnder(active []string, before numbering) (codecs []*row
 	return codecs, after
 }
 
-// TableHashes returns the share of each schema item of a table in Hash.
+// TableHashes returns the share of each schema item of a table in Hash. With recursive fields, an item has two shares.
 func (s *State) TableHashes() map[string]uint64 {
 	sums := make(map[string]uint64, len(s.tables.numbering.columns))
-	for item, c := range s.tables.numbering.columns {
-		sums[item] = c.sum
+	for _, t := range s.tables.tables {
+		if t.codec == nil {
+			continue
+		}
+		suffix := t.codec.nestedSuffix()
+		for i, c := range t.codec.columns {
+			sums[c.item] = c.sum - c.nested
+			if i > 0 && suffix != "" {
+				sums[c.item+suffix] = c.nested
+			}
+		}
 	}
 	return sums
 }
 
 // hashTables returns the tables' share in Hash, and adds what Inspect reports about them.
 func (s *State) hashTables() (sum uint64) {
-	columns := s.tables.numbering.columns
-	for i, item := range slices.Sorted(maps.Keys(columns)) {
-		sum += columns[item].sum
+	shares := s.TableHashes()
+	for i, name := range slices.Sorted(maps.Keys(shares)) {
+		sum += shares[name]
 		if i < leavesMax {
-			s.fieldHashes[item] = columns[item].sum
+			s.fieldHashes[name] = shares[name]
 		}
 	}
 	for _, t := range s.tables.tables {
 		if t.codec != nil {
 			s.fieldHashes[t.item()] = t.codec.columns[0].sum // It covers the keys, so lost rows show also beyond leavesMax.
-			s.hidden.addColumns(t.codec.root, t.codec.columns[0])
+			s.hidden.addColumns(t.codec.root, t.codec.columns[0], map[*node]bool{})
 			s.partlyHashed = append(s.partlyHashed, t.codec.hasher.partial...)
 		}
 	}

@@ -38,18 +38,12 @@ func checkTable(t reflect.Type, path string) error {
 	if checker.hasSeen(lacksDescriptor) { // checkAgain does the rest.
 		return nil
 	}
-	r, description := newRowTree(row, path, nil)
-	for _, item := range append(r.items, path+" "+description) {
-		switch place, description, _ := strings.Cut(item, " "); {
-		case strings.Contains(description, messageDescription+"^"):
-			return fmt.Errorf("%s makes the table's rows recursive; store each part as a row, with the keys of its children, "+
-				"or let the caller encode that message into a field of bytes", place)
-		case strings.Contains(description, "^"):
-			return fmt.Errorf("%s makes the table's rows recursive; store each part as a row, with the keys of its children", place)
-		}
-	}
-	if len(r.items) > itemsMax && checker.hasSeen(func(t reflect.Type) bool { return t.Kind() == reflect.Pointer }) {
-		return errTooManyPaths // Only nodes with a path follow pointers.
+	r, _ := newRowTree(row, path, nil)
+	hasPointer := checker.hasSeen(func(t reflect.Type) bool { return t.Kind() == reflect.Pointer })
+	isRecursive := slices.ContainsFunc(r.items, func(item string) bool { return strings.Contains(item, recursionMark) })
+	if len(r.items) > itemsMax && (hasPointer || isRecursive) { // Only nodes with a path follow pointers, or limit their nesting.
+		return fmt.Errorf("%s has rows of the type %s, which has more than %d paths to fields, too many for a schema; "+
+			"split the row, or let the caller encode a part of it into a field of bytes", path, row, itemsMax)
 	}
 	if reaches(row, hasTimeInKey, map[reflect.Type]bool{}) { // Get returns times in UTC, which would be other keys.
 		return fmt.Errorf("%s's row has a map with a time in its key; use the time's UnixNano as the key", path)

@@ -117,6 +117,8 @@ func (s typeChecker) checkPointer(t reflect.Type, path string) error {
 			"remove the methods, or declare a type with the same fields and no methods", path, s.encoded)
 	case isToMessage:
 		return nil
+	case hasOnlyPointers(t):
+		return fmt.Errorf("%s has the type %s, which leads only to pointers; point to a struct that has the next pointer as a field", path, t)
 	case isGenerated(t.Elem()):
 		return s.misplacedMessageError(t.Elem(), path)
 	}

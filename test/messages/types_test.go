@@ -13,7 +13,6 @@ import (
 	"google.golang.org/protobuf/runtime/protoimpl"
 	"google.golang.org/protobuf/types/descriptorpb"
 	"google.golang.org/protobuf/types/dynamicpb"
-	"google.golang.org/protobuf/types/known/structpb"
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/test/messages/pb"
@@ -47,7 +46,6 @@ func asState[S any]() string { return panicOf(func() { oarlock.ModelOf(new(S)) }
 
 func TestRefusalOfATypeNamesItsFieldAndAWayOut(t *testing.T) {
 	type (
-		list    struct{ Next *list }
 		renamed pb.Line
 		stamped struct {
 			Stamp
@@ -60,8 +58,6 @@ func TestRefusalOfATypeNamesItsFieldAndAWayOut(t *testing.T) {
 		return panicOf(func() { oarlock.ModelOf(new(int)).Dropped(m, numbers...).New() })
 	}
 	for _, c := range [][2]string{
-		{asRow[*list](), `Rows\[\].Next makes .* recursive; store each part as a row`},
-		{asRow[*structpb.Struct](), `Rows\[\].1\[\].5 makes .* recursive; .* field of bytes`},
 		{asRow[struct{ *image.Point }](), `embeds \*image.Point.*give the field a name`},
 		{asRow[map[struct{ P *int }]int](), `key.P is a pointer in a key.*use a value`},
 		{asRow[struct{ Data *any }](), `Data is a interface.*json.RawMessage`},
@@ -76,7 +72,7 @@ func TestRefusalOfATypeNamesItsFieldAndAWayOut(t *testing.T) {
 		{asRow[*renamed](), `state is not exported`},
 		{asRow[*dynamicpb.Message](), `is not exported`},
 		{asRow[stamped](), `embeds messages.Stamp.*give the field a name`},
-		{asRow[four[four[four[four[four[*pb.Kinds]]]]]](), `more than 10000 paths`},
+		{asRow[four[four[four[four[four[*pb.Kinds]]]]]](), `rows of the type messages.four.*more than 10000 paths`},
 		{asCall[struct{ *pb.Line }](), `embeds \*pb.Line.*give the field a name`},
 		{asCall[map[*pb.Line]int](), `is a pointer in a key`},
 		{asCall[[]pb.Line](), `must not be copied`},

@@ -9,7 +9,10 @@ import (
 	"github.com/oarlock/oarlock"
 )
 
-type shelf[V any] struct{ Rows oarlock.Table[int, V] }
+type (
+	shelf[V any] struct{ Rows oarlock.Table[int, V] }
+	four[T any]  struct{ A, B, C, D T }
+)
 
 // Go sets these variables before the generated code builds its descriptors.
 var (
@@ -17,8 +20,8 @@ var (
 		s.Rows.Put(0, c)
 		return c, nil
 	}).Dropped(new(Line), 3)
-	recursiveModel = oarlock.ModelOf(new(shelf[*Tree]))
-	earlyUse       = panicOf(func() { oarlock.ModelOf(new(shelf[*Line])).New() })
+	crowdedModel = oarlock.ModelOf(new(shelf[four[four[four[four[four[*Kinds]]]]]]))
+	earlyUse     = panicOf(func() { oarlock.ModelOf(new(shelf[*Line])).New() })
 )
 
 func panicOf(function func()) (text string) {
@@ -30,6 +33,6 @@ func panicOf(function func()) (text string) {
 func TestVariableOfTheGeneratedPackageCanDeclareAModel(t *testing.T) {
 	answer := earlyModel.New().Apply(oarlock.Entry{Command: earlyModel.Encode(&Card{Name: "ada"})})
 	require.Equal(t, "\x92\xa0\xc4\x05\x0a\x03ada", string(answer))
-	require.Contains(t, panicOf(func() { recursiveModel.New() }), "recursive")
+	require.Contains(t, panicOf(func() { crowdedModel.New() }), "has rows of the type pb.four")
 	require.Contains(t, earlyUse, "pb.Line is used before its package is initialized")
 }
