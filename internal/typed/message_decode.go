@@ -27,7 +27,7 @@ var (
 // message decodes into the addressable struct v.
 func (d *decoder) message(n *node, v reflect.Value) error {
 	if n.numbered {
-		return d.storedMessage(n, messageIn(v))
+		return d.storedMessage(n, v)
 	}
 	if d.remaining() > 0 && !msgpcode.IsBin(d.data[d.at]) {
 		return errNotWireBytes

@@ -138,32 +138,7 @@ func appendStoredScalar(out []byte, kind protoreflect.Kind, v protoreflect.Value
 	return appendInteger(out, msgpcode.Int8, width32, bitsOf(kind, v))
 }
 
-// storedMessage decodes into an empty message, and creates its maps, so that a command can write to them.
-func (d *decoder) storedMessage(n *node, m protoreflect.Message) error {
-	length, err := d.mapHeader()
-	if err != nil {
-		return err
-	}
-	unread := n.stored
-	for range length {
-		lacking, found, err := d.nextNumber(unread)
-		unread = unread[lacking:]
-		if found {
-			err = d.storedField(unread[0].proto, m)
-			unread = unread[1:]
-		}
-		if err != nil {
-			return err
-		}
-	}
-	for _, f := range n.listed {
-		if f.proto.shape == mapShape {
-			m.Mutable(f.proto.descriptor)
-		}
-	}
-	return nil
-}
-
+// storedField decodes a field that has no shortcut.
 func (d *decoder) storedField(p *protoField, m protoreflect.Message) error {
 	switch p.shape {
 	case listShape:
@@ -176,7 +151,7 @@ func (d *decoder) storedField(p *protoField, m protoreflect.Message) error {
 		}
 	}
 	if p.message != nil {
-		return d.storedMessage(p.message, m.Mutable(p.descriptor).Message())
+		return d.storedMessage(p.message, structOf(m.Mutable(p.descriptor)))
 	}
 	v, err := d.storedScalar(p.kind)
 	m.Set(p.descriptor, v)
@@ -191,7 +166,7 @@ func (d *decoder) storedList(p *protoField, list protoreflect.List) error {
 	length, err := d.arrayLength(code)
 	for ; length > 0 && err == nil; length-- {
 		if p.message != nil {
-			err = d.storedMessage(p.message, list.AppendMutable().Message())
+			err = d.storedMessage(p.message, structOf(list.AppendMutable()))
 			continue
 		}
 		var v protoreflect.Value
@@ -208,7 +183,7 @@ func (d *decoder) storedMap(p *protoField, entries protoreflect.Map) error {
 		switch key, err = d.storedScalar(p.keyKind); {
 		case err != nil:
 		case p.message != nil:
-			err = d.storedMessage(p.message, entries.Mutable(key.MapKey()).Message())
+			err = d.storedMessage(p.message, structOf(entries.Mutable(key.MapKey())))
 		default:
 			v, err = d.storedScalar(p.kind)
 			entries.Set(key.MapKey(), v)

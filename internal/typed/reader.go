@@ -14,6 +14,15 @@ import (
 type reader struct {
 	data []byte
 	at   int
+	text string // if not empty, a copy of data, which all strings share
+}
+
+// stringOf returns the bytes that were just read as a string.
+func (r *reader) stringOf(b []byte) string {
+	if r.text == "" || len(b) == 0 {
+		return string(b)
+	}
+	return r.text[r.at-len(b) : r.at]
 }
 
 // nilLength is the length of a nil string, array or map.

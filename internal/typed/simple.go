@@ -43,6 +43,10 @@ func (r *tree) simplify() {
 // add adds a field, and reports whether its type is supported.
 func (s *simpleType) add(n *node, key []byte, offset uintptr) bool {
 	s.fields = append(s.fields, simpleField{string(key), n.kind, offset, n.typ.Size()})
+	return n.isSimple()
+}
+
+func (n *node) isSimple() bool {
 	return n.kind >= reflect.Bool && n.kind <= reflect.Uint64 || n.kind == reflect.Float64 || n.kind == reflect.String ||
 		n.kind == reflect.Slice && n.bytes
 }
@@ -136,7 +140,7 @@ func (f *simpleField) read(r *reader, p unsafe.Pointer, discards bool) bool {
 		switch {
 		case discards:
 		case f.kind == reflect.String:
-			*(*string)(p) = string(b)
+			*(*string)(p) = r.stringOf(b)
 		default:
 			*(*[]byte)(p) = bytes.Clone(b)
 		}

@@ -143,19 +143,17 @@ func runBody[K, V any](set *tableSet, body func(K, V) bool, key K, value V) bool
 }
 
 func yieldRows[K comparable, V any](t *table, span rows.Span, yield func(K, V) bool) {
-	var key K
+	c := cellsOf[K, V](t)
 	writesAtStart := t.writes
 	for encodedKey, data := range t.tree.Range(span) {
-		t.mustRead(decodeKey(encodedKey, reflect.ValueOf(&key).Elem()))
+		t.mustRead(decodeKey(encodedKey, reflect.ValueOf(&c.key).Elem()))
 		if t.writes != writesAtStart && !t.set.loopsYieldOldRows() {
 			t.key = append(t.key[:0], encodedKey...)
 			if data = t.stored(); data == nil {
 				continue
 			}
 		}
-		var row V // A new variable for each row, because a decoding method may keep a pointer to it.
-		t.mustRead(t.codec.decode(data, reflect.ValueOf(&row).Elem()))
-		if !runBody(t.set, yield, key, row) {
+		if !runBody(t.set, yield, c.key, c.decodeRow(t, data)) {
 			return
 		}
 	}
