@@ -150,6 +150,27 @@ func TestSetOfAnyVersionsIsRestoredIntoAClusterWithoutShards(t *testing.T) {
 	}
 }
 
+// One server creates such a shard alone, and must not choose a version that the others lack.
+func TestSetThatIsCreatedAgainBeginsWithTheVersionOfAllItsMembers(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	for _, lowest := range []uint64{1, 3} {
+		c := newShardCluster(t, 3, func(o *oarlock.Options) {
+			highest := 10 - uint64(o.ID)
+			o.Kinds["words"] = kindOf(func() oarlock.StateMachine { return &rangedCounter{lowest: lowest, highest: highest} })
+		})
+		c.create("users", 1)
+		require.NoError(t, c.Any().DeleteShards(c.ctx, "users"))
+		for _, shard := range c.create("users", 3).All() {
+			_, err := shard.Propose(c.ctx, []byte("add"))
+			require.NoError(t, err)
+			require.Greater(t, shard.Seen(), raft.Index(1<<40))
+		}
+		c.requireVersion("users", 7, false)
+		c.Stop(1, 2, 3)
+	}
+}
+
 // pickyCounter has a name, and fails the next Restore once fails is set.
 type pickyCounter struct {
 	rangedCounter
