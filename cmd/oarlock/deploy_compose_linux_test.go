@@ -24,7 +24,8 @@ type composeService struct {
 	local *strings.Replacer // replaces the container's addresses and paths with those of the test
 }
 
-// readComposeServices gives each service a port on the loopback address, and each volume a directory.
+// readComposeServices gives each service a port on this machine, and each volume a directory. The name LOCALHOST reaches the
+// loopback interface, but is a host name like any other.
 func readComposeServices(t *testing.T) map[string]*composeService {
 	content, err := os.ReadFile("../../deploy/compose/compose.yaml")
 	require.NoError(t, err)
@@ -35,11 +36,13 @@ func readComposeServices(t *testing.T) map[string]*composeService {
 	addresses := make(map[string]string)
 	var hosts []string
 	for name := range file.Services {
-		addresses[name] = fmt.Sprint("127.0.0.1:", port+len(addresses))
+		addresses[name] = fmt.Sprint("LOCALHOST:", port+len(addresses))
 		hosts = append(hosts, name+":4501", addresses[name])
 	}
-	volumes := t.TempDir()
+	volumes, secret := t.TempDir(), oarlock(t, "secret").succeeds(t)
 	for name, s := range file.Services {
+		require.Contains(t, s.Environment["OARLOCK_SECRET"], "${OARLOCK_SECRET:?", "Compose must refuse to start without it")
+		s.Environment["OARLOCK_SECRET"] = secret
 		require.Len(t, s.Volumes, 1)
 		volume, mountPoint, _ := strings.Cut(s.Volumes[0], ":")
 		volume = filepath.Join(volumes, volume)
@@ -85,25 +88,31 @@ func TestCommandsOfTheComposeFileFormAClusterAndRestartIt(t *testing.T) {
 	slowtest.Mark(t)
 	t.Parallel()
 	services := readComposeServices(t)
-	upAndWait := func() (processes []*testNode) {
+	up := func() (processes []*testNode) {
 		for _, s := range services {
 			require.Error(t, s.checkHealth(t), "a server that does not run is not healthy")
 			processes = append(processes, s.up(t))
 		}
+		return processes
+	}
+	awaitHealth := func() {
 		for name, s := range services {
 			eventually(t, name+" is healthy", func() error { return s.checkHealth(t) })
 		}
-		return processes
 	}
-	processes := upAndWait()
-	services["oarlock-1"].exec(t, "oarlock", "kv", "put", "greeting", "hello").succeeds(t)
+	processes, first := up(), services["oarlock-1"]
+	address := first.local.Replace("oarlock-1:4501")
+	processes[0].awaitLog("oarlock bootstrap")
+	first.exec(t, "oarlock", "bootstrap", address).succeeds(t)
+	first.exec(t, "oarlock", "member", "wait", address).succeeds(t)
+	first.exec(t, "oarlock", "kv", "put", "greeting", "hello").succeeds(t)
+	awaitHealth()
+	require.NotZero(t, oarlock(t, "kv", "-c", address, "get", "greeting", "--timeout", "1s").code, "a client without a token is served")
 	for _, p := range processes {
 		require.Zero(t, p.terminate(), "%s", p.log)
 	}
-	for _, s := range services {
-		s.Entrypoint = append(s.Entrypoint, "--no-bootstrap")
-	}
-	upAndWait()
+	up()
+	awaitHealth()
 	for _, s := range services {
 		require.Equal(t, "hello\n", s.exec(t, "oarlock", "kv", "get", "greeting").succeeds(t))
 	}

@@ -25,10 +25,11 @@ type pod struct {
 }
 
 // startPod runs the start script as the pod oarlock-N. The script looks for a running cluster at the address first.
-func startPod(t *testing.T, n int, p *pod, first string) {
+func startPod(t *testing.T, n int, p *pod, first string, variables ...string) {
 	p.process = exec.Command("sh", "../../deploy/container/start.sh")
 	p.process.Env = append(os.Environ(), fmt.Sprintf("OARLOCK_NAME=oarlock-%d", n), "OARLOCK_VOLUME="+p.volume, "OARLOCK_ADDRESS="+p.address,
 		"OARLOCK_LISTEN="+p.address, "OARLOCK_METRICS="+p.metrics, "OARLOCK_CLUSTER="+first, "PATH="+filepath.Dir(binary)+":"+os.Getenv("PATH"))
+	p.process.Env = append(p.process.Env, variables...)
 	log, err := os.Create(filepath.Join(t.TempDir(), "log"))
 	require.NoError(t, err)
 	p.process.Stdout, p.process.Stderr, p.log = log, log, log.Name()
@@ -137,6 +138,41 @@ func TestPodsStartOnTheVolumesOfAReleasedImage(t *testing.T) {
 	require.NoError(t, os.WriteFile(filepath.Join(pods[1].volume, "server", "joins"), nil, 0o600))
 	startPod(t, 1, pods[1], pods[0].address)
 	awaitVoters(t, pods)
+}
+
+func TestImageServesOnlyClientsWithAToken(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	p := newPods(t, 1)[0]
+	p.address = strings.Replace(p.address, "127.0.0.1", "LOCALHOST", 1) // This is a host name like any other.
+	require.NoError(t, os.WriteFile(filepath.Join(p.volume, "found"), nil, 0o600))
+	startPod(t, 0, p, p.address)
+	eventually(t, "the start names the secret", func() error {
+		if text, err := os.ReadFile(p.log); !strings.Contains(string(text), "oarlock secret") {
+			return fmt.Errorf("%s %w", text, err)
+		}
+		return nil
+	})
+	require.Error(t, p.process.Wait())
+
+	secret := "OARLOCK_SECRET=" + oarlock(t, "secret").succeeds(t)
+	startPod(t, 0, p, p.address, secret)
+	eventually(t, "the pod is ready", p.checkReady)
+	token := "OARLOCK_SECRET=" + oarlockWith(t, []string{secret}, "secret", "--client", "app").succeeds(t)
+	oarlockWith(t, []string{token}, "kv", "-c", p.address, "put", "greeting", "hello").succeeds(t)
+	require.NotZero(t, oarlock(t, "kv", "-c", p.address, "get", "greeting", "--timeout", "1s").code)
+}
+
+func TestNoShippedFileSetsInsecureOrRunsBootstrap(t *testing.T) {
+	t.Parallel()
+	files, err := filepath.Glob("../../deploy/*/*")
+	require.NoError(t, err)
+	require.NotEmpty(t, files)
+	for _, file := range files {
+		text, err := os.ReadFile(file)
+		require.NoError(t, err)
+		require.NotRegexp(t, `insecure *=|--insecure|oarlock\W+bootstrap`, string(text), file)
+	}
 }
 
 func TestFoundScriptReportsWhyItDidNotBootstrap(t *testing.T) {

@@ -1,5 +1,4 @@
-# Three servers of the key-value store on one machine: docker compose up --wait
-# They use no TLS, so no port is published. See docs/operate/deployment.md.
+# Three servers of the key-value store on one machine. docs/operate/deployment.md has the steps for the first start.
 name: oarlock
 
 x-server: &server
@@ -14,8 +13,8 @@ x-server: &server
     - --members=1@oarlock-1:4501,2@oarlock-2:4501,3@oarlock-3:4501
     - --data=/data/server
     - --listen=0.0.0.0:4501
-    - --insecure
   environment:
+    OARLOCK_SECRET: ${OARLOCK_SECRET:?put a line from `oarlock secret` into the file .env}
     OARLOCK_CONFIG: /data/server/cluster.toml # for `docker compose exec oarlock-1 oarlock status`
   restart: unless-stopped
   stop_grace_period: 15s # longer than timing.close_timeout

@@ -38,6 +38,9 @@ spec:
           command: [oarlock, archive, /etc/oarlock/cluster.toml, "/archive/{cluster}", --retention, 168h]
           env:
             - {name: OARLOCK_NAME, value: oarlock-0} # the addresses of the servers are derived from this name
+            - name: OARLOCK_SECRET
+              valueFrom:
+                secretKeyRef: {name: oarlock-secret, key: secret, optional: true} # certificates can replace it
           envFrom:
             - secretRef: {name: oarlock-s3, optional: true} # the AWS_ variables, for a destination s3://BUCKET/{cluster}
           resources:

@@ -1,16 +1,15 @@
 # A cluster of three servers. An empty volume joins the cluster by itself. To bootstrap it, run found.sh once.
-# Without TLS, the servers trust everybody whom the NetworkPolicy admits. docs/operate/kubernetes.md has the procedures.
+# The servers need the Secret oarlock-secret, or certificates. docs/operate/kubernetes.md has the procedures.
 apiVersion: v1
 kind: ConfigMap
 metadata:
   name: oarlock
   labels: {app: oarlock}
 data:
-  # docs/reference/settings.md lists all settings. For TLS, remove "insecure" and each "#tls ", and use port 4502 in "join".
+  # docs/reference/settings.md lists all settings. For certificates, remove each "#tls ", and use port 4502 in "join".
   cluster.toml: |
     [cluster]
-    # id = "required for TLS and for a restore"
-    insecure = true
+    # id = "required for certificates and for a restore"
 
     [pod]
     volume = "/data"
@@ -41,7 +40,7 @@ spec:
   selector: {app: oarlock}
   ports:
     - {name: servers, port: 4501}
-    - {name: clients, port: 4502} # only with TLS
+    - {name: clients, port: 4502} # only with certificates
     - {name: metrics, port: 7190}
 ---
 apiVersion: v1
@@ -53,7 +52,7 @@ spec:
   selector: {app: oarlock}
   ports:
     - {name: servers, port: 4501}
-    - {name: clients, port: 4502} # only with TLS
+    - {name: clients, port: 4502} # only with certificates
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -118,6 +117,9 @@ spec:
             - name: OARLOCK_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            - name: OARLOCK_SECRET
+              valueFrom:
+                secretKeyRef: {name: oarlock-secret, key: secret, optional: true} # certificates can replace it
           ports:
             - {name: servers, containerPort: 4501}
             - {name: clients, containerPort: 4502}

@@ -163,7 +163,7 @@ serve_names() {
 # create_volumes offers enough local volumes for all steps. The volume NAME is the directory $work/volumes/NAME.
 create_volumes() {
 	local name
-	for name in volume-{1..16}; do
+	for name in volume-{1..20}; do
 		mkdir -p "$work/volumes/$name"
 		jq -n --arg name "$name" --arg path "$work/volumes/$name" '{apiVersion: "v1", kind: "PersistentVolume", metadata: {$name},
 			spec: {capacity: {storage: "100Gi"}, accessModes: ["ReadWriteOnce"], local: {$path}, nodeAffinity: {required:

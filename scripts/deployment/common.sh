@@ -30,12 +30,13 @@ soon() {
 	done
 }
 
-# documented PAGE HEADING: prints the sh blocks between a heading of a page in docs/ and the next heading.
+# documented PAGE HEADING [BLOCK]: prints the sh blocks between a heading of a page in docs/ and the next heading, or only
+# the one with that number.
 documented() {
-	awk -v heading="$2" '
-		/^```/ { in_block = !in_block; is_shell = ($0 == "```sh"); next }
+	awk -v heading="$2" -v only="${3:-0}" '
+		/^```/ { in_block = !in_block; is_shell = ($0 == "```sh"); blocks += is_shell && in_section; next }
 		!in_block && /^#+ / { sub(/^#+ /, ""); in_section = ($0 == heading) }
-		in_block && is_shell && in_section { print; found = 1 }
+		in_block && is_shell && in_section && (only == 0 || only == blocks) { print; found = 1 }
 		END { exit !found }' "$repo/docs/$1" || fail "docs/$1 has no commands under \"$2\""
 }
 

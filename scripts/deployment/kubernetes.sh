@@ -3,7 +3,7 @@
 # the cluster must have all that were acknowledged. ONLY=a,b selects steps; a step first runs those that it needs.
 set -euo pipefail
 . "$(dirname "$0")/common.sh"
-all_steps=(roll lose damage grow shrink recover restore application)
+all_steps=(roll rotate lose damage grow shrink recover restore protect application)
 IFS=, read -ra steps <<<"${ONLY:-}"
 [ ${#steps[@]} != 0 ] || steps=("${all_steps[@]}")
 programs=$repo/build/kubernetes
@@ -44,17 +44,17 @@ report_failure() {
 	echo "FAILED: $step"
 }
 
-# follow HEADING: runs the commands of a section of the page.
+# follow HEADING [BLOCK]: runs the commands of a section of the page, or only those of its block with that number.
 follow() {
 	local commands
-	commands=$(documented operate/kubernetes.md "$1")
+	commands=$(documented operate/kubernetes.md "$@")
 	timeout 900 bash -euxo pipefail -c "$commands"
 }
 
 oarlock() { kubectl exec oarlock-0 -- oarlock "$@"; }
 volume_of() { echo "$work/volumes/$(kubectl get pvc "data-$1" -o 'jsonpath={.spec.volumeName}')"; }
 store_of() { grep '^store ' "$(volume_of "$1")/server/store/log/identity"; }
-cluster_id() { sed -n 's/^    id = "\(.*\)"/\1/p' oarlock.yaml; }
+cluster_id() { sed -n 's/^id = "\(.*\)"/\1/p' "$(volume_of oarlock-2)/server/cluster.toml"; }
 acknowledged() { awk '$2 != "-" { print $3 }' "$ledger" | sort; }
 has_acknowledged() { [ "$(acknowledged | wc -l)" -ge "$1" ]; }
 await_writes() { soon 300 has_acknowledged $(($(acknowledged | wc -l) + $1)); }
@@ -70,14 +70,29 @@ start_writer() {
 	jq -n --arg loop "$loop" --arg write "$1" --arg ledger "$work/ledger" '{apiVersion: "v1", kind: "Pod",
 		metadata: {name: "writer", labels: {"oarlock-client": "true"}},
 		spec: {containers: [{name: "writer", image: "localhost/oarlock:test", command: ["sh", "-c", $loop, $write],
-			env: [{name: "OARLOCK_NAME", value: "oarlock-0"}], volumeMounts: [{name: "ledger", mountPath: "/ledger"},
-			{name: "settings", mountPath: "/etc/oarlock"}, {name: "tls", mountPath: "/etc/oarlock-tls"}]}],
-		volumes: [{name: "ledger", hostPath: {path: $ledger}}, {name: "settings", configMap: {name: "oarlock"}},
-			{name: "tls", secret: {secretName: "oarlock-client", optional: true}}]}}' | kubectl create -f -
+			env: [{name: "OARLOCK_SECRET", valueFrom: {secretKeyRef: {name: "oarlock-client", key: "secret", optional: true}}}],
+			volumeMounts: [{name: "ledger", mountPath: "/ledger"}]}],
+		volumes: [{name: "ledger", hostPath: {path: $ledger}}]}}' | kubectl create -f -
 	await_writes 3
 }
-start_kv_writer() { start_writer "oarlock kv -c $config put \$key v"; }
+start_kv_writer() { start_writer 'oarlock kv -c oarlock-ready:4501 put $key v'; }
 stop_writer() { kubectl delete pod writer; }
+
+renew_token() {
+	follow "Connect a client"
+	stop_writer
+	start_kv_writer
+}
+
+# is_served TOKEN: reports whether a client with that token, or with none, can read the members.
+is_served() { kubectl exec oarlock-0 -- env "OARLOCK_SECRET=$1" oarlock member list oarlock-ready:4501 --timeout 5s; }
+token() { kubectl get secret oarlock-client -o 'jsonpath={.data.secret}' | base64 -d; }
+
+# admits_only_tokens OLD_TOKEN: checks that the client's token is valid, and that the old one, which may be empty, is not.
+admits_only_tokens() {
+	soon 60 is_served "$(token)"
+	if is_served "$1"; then fail "a client without a valid token is served"; fi
+}
 
 stored_by_kv() { oarlock kv -c $config export | jq -r .key; }
 stored_by_application() { kubectl exec oarlock-2 -- wget -q -O - http://127.0.0.1:8080/words | jq -r 'keys[]'; }
@@ -97,8 +112,9 @@ verify() {
 	echo "ok: $step, $(wc -l <"$work/acknowledged") acknowledged writes, after $SECONDS s" >&3
 }
 
-# enter NAMESPACE: begins with a new copy of the manifests and an empty ledger.
+# enter NAMESPACE: stops the previous cluster, and begins with a new copy of the manifests and an empty ledger.
 enter() {
+	kubectl delete statefulset,deployment,pod --all
 	kubectl create namespace "$1"
 	kubectl config set-context --current --namespace "$1"
 	cp -r "$repo/deploy/kubernetes" "$work/$1"
@@ -111,13 +127,12 @@ step_found() {
 	enter kv
 	stored=stored_by_kv
 	image=localhost/oarlock:test follow "Name the image"
-	follow "Use TLS"
-	follow "Choose a cluster id"
-	follow "Issue the certificate"
+	follow "Create the secret"
 	follow "Start a new cluster"
 	follow "Connect a client"
 	if sh found.sh; then fail "found.sh ran a second time"; fi
 	start_kv_writer
+	admits_only_tokens ""
 	verify 3
 }
 
@@ -125,6 +140,17 @@ step_roll() {
 	sed -i 's/^    \[tls\]/    [logging]\n    format = "json"\n\n&/' oarlock.yaml
 	follow "Change settings or the image"
 	kubectl logs oarlock-0 | grep '^{"time"' || fail "the new setting has no effect"
+	verify 3
+}
+
+step_rotate() {
+	local old
+	old=$(token)
+	follow "Rotate the secret" 1
+	await_writes 3
+	renew_token
+	follow "Rotate the secret" 2
+	admits_only_tokens "$old"
 	verify 3
 }
 
@@ -160,7 +186,6 @@ step_shrink() {
 # stop_old_cluster runs the first two steps of "Restore a backup".
 stop_old_cluster() {
 	follow "Choose a cluster id"
-	follow "Issue the certificate"
 	follow "Restart all pods at once"
 	for pod in oarlock-{0,1,2}; do soon 300 is_waiting $pod; done
 }
@@ -226,6 +251,26 @@ step_restore() {
 	soon 300 kubectl exec deploy/oarlock-archive -- oarlock backup --check "/archive/$(cluster_id)"
 }
 
+# The cluster begins without TLS, as with the manifests of release 0.10.0.
+step_protect() {
+	enter plain
+	stored=stored_by_kv
+	image=localhost/oarlock:test follow "Name the image"
+	cp oarlock.yaml shipped
+	sed -i 's/^    \[cluster\]$/&\n    insecure = true/' oarlock.yaml
+	follow "Start a new cluster"
+	start_kv_writer
+	mv shipped oarlock.yaml
+	follow "Create the secret"
+	follow "Protect pods that run without TLS" 1
+	await_writes 3
+	renew_token
+	follow "Protect pods that run without TLS" 2
+	admits_only_tokens ""
+	verify 3
+	soon 300 kubectl exec deploy/oarlock-archive -- sh -c 'oarlock backup --check /archive/*'
+}
+
 # The writer uses the Service's address, because a static busybox cannot resolve names.
 start_application_writer() { start_writer 'wget -q -O /dev/null --post-data x "http://$WORDS_SERVICE_HOST:8080/words/$key"'; }
 
@@ -239,13 +284,16 @@ roll_back_application() {
 	verify 3
 }
 
-# The application runs without TLS and without a chosen cluster id, as the manifests are shipped.
+# The application runs with certificates in place of the secret.
 step_application() {
-	if [ -d "$work/kv" ]; then kubectl delete statefulset,deployment,pod --all; fi
 	enter words
 	stored=stored_by_application
 	sed -i 's|image: oarlock:latest|image: localhost/words:test|' oarlock.yaml
 	image=localhost/oarlock:test follow "Name the image"
+	follow "Use certificates"
+	follow "Choose a cluster id"
+	follow "Issue the certificate"
+	follow "Issue a client's certificate"
 	follow "Start a new cluster"
 	kubectl expose pod oarlock-0 --name words --selector app=oarlock --port 8080
 	start_application_writer
@@ -265,12 +313,12 @@ private_directories
 build_images
 files=$(buildah mount "$(buildah from --pull-never localhost/oarlock:test)")
 [ "$(stat -c %u:%g "$files/data")" = 65532:65532 ] || fail "the image's user does not own /data"
-cp "$files/bin/oarlock" "$work/bin/" # The recovery runs the command on the operator's machine.
+cp "$files/bin/oarlock" "$work/bin/" # The secret and the recovery need the command on the operator's machine.
 echo "ok: images, after $SECONDS s" >&3
 step=cluster
 start_cluster
 for step in "${all_steps[@]}"; do
 	[[ " ${steps[*]} " = *" $step "* ]] || continue
-	if [ "$step" != application ] && [ ! -d "$work/kv" ]; then step=found step_found; fi
+	if [[ $step != protect && $step != application && ! -d $work/kv ]]; then step=found step_found; fi
 	"step_$step"
 done

@@ -73,6 +73,7 @@ sed -i "s|^ExecStart=.*|ExecStart=/usr/local/bin/words -config $config -id %i -l
 systemctl daemon-reload
 if systemctl start oarlock@1; then fail "an application without a store has started"; fi
 systemctl stop oarlock@1
+if as_service oarlock init $config --member 1; then fail "a repeated init has succeeded"; fi
 as_service oarlock init $config --member 1 --force
 timeout 120 systemctl start oarlock@1
 shows 1 ActiveState active || fail "the application is not active"
@@ -82,40 +83,42 @@ systemctl stop oarlock@1
 rm -r cluster.toml /var/lib/oarlock /etc/oarlock /mnt/archive/*
 
 # The three machines of the page become addresses of the loopback interface.
-on_loopback() { documented operate/deployment.md "$1" | sed 's/10\.0\.0\./127.0.0./g'; }
+for id in 1 2 3; do ip address add 10.0.0.$id/32 dev lo; done
 
 start_from_list() {
 	local id commands
-	commands=$(on_loopback "Start the servers")
+	commands=$(documented operate/deployment.md "Start the servers")
 	for id in 1 2 3; do bash -euxc "$(sed "s/^id=1/id=$id/; /^export/,\$d" <<<"$commands")"; done
 	eval "$(sed -n '/^export/,$p' <<<"$commands")"
 }
 
-commands=$(on_loopback "Create the certificates and the settings")
+commands=$(documented operate/deployment.md "Create the secret and the settings")
 bash -euxc "$commands"
 start_from_list
 oarlock kv --timeout 2m put greeting hello
 systemctl restart oarlock-list@{1,2,3}
 [ "$(oarlock kv --timeout 2m get greeting)" = hello ] || fail "the write is lost"
-ok "the commands of the page start a cluster from a list, with TLS"
+if oarlock bootstrap; then fail "a second bootstrap has succeeded"; fi
+if OARLOCK_SECRET_FILE='' oarlock kv --timeout 5s get greeting; then fail "a client without a token is served"; fi
+ok "the commands of the page start a cluster from a list, with a secret"
 
 install -m 644 /var/lib/oarlock/data/1/cluster.toml /etc/oarlock/
-install -m 600 -o oarlock tls/client-admin.* /etc/oarlock/tls/
-env | sed -n '/^OARLOCK_TLS_/s|=|=/etc/oarlock/|p' >/etc/oarlock/archive.env
+(umask 077 && echo "OARLOCK_SECRET=$(oarlock secret --client archiver)" >/etc/oarlock/archive.env)
 systemctl start oarlock-archive
 soon 120 archived
 ok "the archiver reaches that cluster"
 
 systemctl stop oarlock-archive oarlock-list@{1,2,3}
 rm -r /var/lib/oarlock
-for program in service.py tls_client.py; do
+for program in service.py client.py; do
 	sed -n "/^# $program/"',/^```/p' docs/python/guide.md | sed '$d' >$program
 done
 commands=$(documented operate/deployment.md "Your application under systemd")
 bash -euxc "$commands"
 start_from_list
-cp /var/lib/oarlock/data/1/cluster.toml client.toml
-[ "$(env -i /opt/shop/bin/python tls_client.py)" = 3 ] || fail "the Python client has not got its result"
+sed -i 's/127\.0\.0\.1:710\([1-3]\)/10.0.0.\1:4501/g' client.py
+result=$(env -i "OARLOCK_SECRET=$(oarlock secret --client app)" /opt/shop/bin/python client.py)
+[ "$result" = 3 ] || fail "the Python client has not got its result"
 systemctl stop oarlock-list@1
 [ "$(systemctl show oarlock-list@1 --property Result --value)" = success ] || fail "the Python service has not stopped cleanly"
 ok "the commands of the page start the Python service"
