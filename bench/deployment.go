@@ -6,6 +6,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"os"
+	"os/exec"
 	"slices"
 	"strings"
 	"syscall"
@@ -124,14 +126,20 @@ func (d *deployment) prepareOarlock(with setup, changes ...func(*config.Config))
 	return err
 }
 
-func (d *deployment) useTLS(c *config.Config) error {
+func (s site) useTLS(c *config.Config) error {
 	var members []string
 	for i, m := range c.Members {
 		c.Members[i].ClientAddress = m.Address
 		members = append(members, fmt.Sprintf("%d@%s", m.ID, m.Address))
 	}
 	c.TLS = config.TLS{Certificate: "server-{id}.crt", Key: "server-{id}.key", Authorities: "ca.crt"}
-	return execute(d.ctx, d.from.oarlock, "certs", d.path(""), "--cluster", c.Cluster.String(), "--members", strings.Join(members, ","))
+	return execute(s.ctx, s.from.oarlock, "certs", s.path(""), "--cluster", c.Cluster.String(), "--members", strings.Join(members, ","))
+}
+
+func (s site) useSecret(c *config.Config) error {
+	line, err := exec.CommandContext(s.ctx, s.from.oarlock, "secret").Output()
+	c.SecretFile = s.path("secret")
+	return cmp.Or(err, os.MkdirAll(s.path(""), 0o700), os.WriteFile(c.SecretFile, line, 0o600))
 }
 
 func (d *deployment) start(server int) (err error) {

@@ -221,9 +221,9 @@ func (n *nodes) start(id oarlock.ServerID) error {
 	return err
 }
 
-// newClient uses the first server's certificate, if the cluster has TLS.
+// newClient uses the first server's certificate or the secret, if the cluster has one.
 func newClient(c *config.Config) (*client.Client, error) {
-	dial, err := config.ClientDial(c.TLSFor(c.Members[0]))
+	dial, err := c.ClientDial(c.TLSFor(c.Members[0]))
 	if err != nil {
 		return nil, err
 	}
@@ -268,8 +268,19 @@ func storeJob(kind, path string, l load) job {
 	return job{Kind: kind, Path: path, Connections: (l.Clients + 9) / 10, Keys: 1000, load: l}
 }
 
-func oarlockServers(s site, c *cluster, l load) error {
-	n, err := s.startNodes()
+func oarlockServers(s site, c *cluster, l load) error { return s.startStore(c, l) }
+
+// protectedServers is like oarlockServers, with the credentials that protect creates.
+func protectedServers(protect func(site, *config.Config) error) starter {
+	return func(s site, c *cluster, l load) error {
+		var protectErr error
+		err := s.startStore(c, l, func(conf *config.Config) { protectErr = protect(s, conf) })
+		return cmp.Or(protectErr, err)
+	}
+}
+
+func (s site) startStore(c *cluster, l load, changes ...func(*config.Config)) error {
+	n, err := s.startNodes(changes...)
 	if err == nil {
 		c.servers = n.servers
 		c.worker, err = s.startWorker(s.system, storeJob("store", n.config.Path(), l))

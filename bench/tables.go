@@ -246,5 +246,13 @@ var tables = []table{
 // unpublished tables run only if they are named, and without -write. Only those that are paired can compare two builds.
 var unpublished = []table{
 	{name: "capacity", once: measureCapacity},
+	{
+		name: "secret", unit: "calls a second", rows: []row{calls("put", 1), calls("put", 256), calls("get", 1), calls("get", 256)},
+		systems: []system{
+			{name: "secret", title: "secret", start: protectedServers(site.useSecret)},
+			{name: "certificates", title: "certificates", start: protectedServers(site.useTLS)},
+		},
+		ratios: []ratio{{title: "÷ certificates", of: "secret", to: []string{"certificates"}}},
+	},
 	{name: "upkeep", once: measureUpkeep, rows: upkeepRows, paired: true},
 }

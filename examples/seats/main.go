@@ -19,7 +19,6 @@ import (
 func main() {
 	id := flag.Uint64("id", 1, "this server's id")
 	list := flag.String("members", "1@127.0.0.1:4501,2@127.0.0.1:4502,3@127.0.0.1:4503", "all servers")
-	insecure := flag.Bool("insecure", false, "accept other machines without TLS")
 	settings := flag.String("settings", "", "the operator's file, for TLS, metrics, a restore and more")
 	address := flag.String("http", "127.0.0.1:8001", "address of the HTTP service")
 	flag.Parse()
@@ -29,7 +28,7 @@ func main() {
 	}
 	node, err := oarlock.Run(context.Background(), oarlock.Options{
 		Cluster: "seats", ID: oarlock.ServerID(*id), Dir: fmt.Sprint("data/", *id), Machine: seats.New(),
-		Insecure: *insecure, SettingsFile: *settings,
+		SettingsFile: *settings,
 	}, members...)
 	if err != nil {
 		log.Fatal(err)

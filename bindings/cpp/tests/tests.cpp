@@ -466,6 +466,9 @@ static void one_call_serves_every_start() {
     node.settings_file = "missing.toml";
     CHECK(has(expect_error([&] { run(1); }, OAR_ERR_NOT_FOUND).what(), "missing.toml"));
     node.settings_file.clear();
+    node.secret = "password";
+    CHECK(has(expect_error([&] { run(1); }, OAR_ERR_CONFIG).what(), "cannot be a password"));
+    node.secret.clear();
     node.cluster = "forbidden", node.no_bootstrap = true;
     const oarlock::Server waiting = run(1);
     wait_while([&] {
