@@ -94,7 +94,7 @@ func (c *Config) checkProtection(hasSecret bool) error {
 			"token; remove one of the two"))
 	}
 	if !hasSecret && !c.Insecure {
-		found = append(found, c.checkListeners()...)
+		found = append(found, c.checkListeners())
 	}
 	return errors.Join(found...)
 }
@@ -109,8 +109,8 @@ func (c *Config) firstRightsKey() string {
 	return "rights"
 }
 
-// checkListeners finds the listeners that other machines could reach.
-func (c *Config) checkListeners() (found []error) {
+// checkListeners reports the first listener that other machines could reach. The advice would be the same for the others.
+func (c *Config) checkListeners() error {
 	for _, m := range c.Members {
 		listen := "listen"
 		if m.Listen == "" {
@@ -119,11 +119,11 @@ func (c *Config) checkListeners() (found []error) {
 		for _, name := range []string{listen, "client_address"} {
 			value, err := c.Value(memberKey(m.ID, name))
 			if err == nil && value != "" && !isLoopback(value) {
-				found = append(found, c.invalid(memberKey(m.ID, name), "other machines can reach %q, but there is no TLS: give "+
+				return c.invalid(memberKey(m.ID, name), "other machines can reach %q, but there is no TLS: give "+
 					"every server the line from `oarlock secret` as $%s, configure [tls], or set cluster.insecure = true if "+
-					"everyone on that network is allowed to read and write all data", value, secret.Variable))
+					"everyone on that network is allowed to read and write all data", value, secret.Variable)
 			}
 		}
 	}
-	return found
+	return nil
 }

@@ -70,7 +70,7 @@ func TestCommandsNameTheCauseOfARefusal(t *testing.T) {
 	wrong.awaitLog("has another secret")
 	require.NoDirExists(t, filepath.Join(c.data(1), "log"), "a peer with another secret is not an empty one")
 	wrong.kill()
-	servers.start(c.args(2, "--set", "rights.write=app")...)
+	second := servers.start(c.args(2, "--set", "rights.write=app")...)
 	servers.run("member", "wait", address).succeeds(t)
 
 	app := servers.token("app")
@@ -87,6 +87,10 @@ func TestCommandsNameTheCauseOfARefusal(t *testing.T) {
 
 	require.NoError(t, os.WriteFile(filepath.Join(c.data(1), "revoked"), []byte("app\n"), 0o600))
 	app.run("member", "wait", address).fails(t, exitFailed, "refuses this client")
+
+	second.kill()
+	other.start(c.args(2)...).awaitLog("has another secret")
+	require.Regexp(t, `(?m)^2 .*the server has another secret`, servers.run("status", c.config(1)).stdout)
 }
 
 func TestSecretAppearsInNoOutputAndNoFile(t *testing.T) {
