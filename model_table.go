@@ -59,11 +59,35 @@ func (t *Table[K, V]) StartsWith(key K, fields int) Range[K, V] {
 // Backward selects all rows, in descending order.
 func (t *Table[K, V]) Backward() Range[K, V] { return t.whole().Backward() }
 
+// A Page is a part of a table's rows. It can be the result of a query.
+type Page[K comparable, V any] struct {
+	Keys []K
+	Rows []V    // Rows[i] has the key Keys[i]
+	Next string // the cursor of the next page, or "" after the last
+}
+
+// Page returns up to rowsMax rows, from a cursor on. The first page has an empty cursor. of is a Range of this table or of one of
+// its indexes, or nil for all rows in key order. In a query, a page also ends before half of the limit on results, but not
+// before its first row.
+//
+// Commands may run between two pages. A row that keeps its place in the range appears exactly once. A cursor is text that is safe
+// in a URL. It is not secret: it holds the next row's keys. Page fails if the cursor is malformed, or if rowsMax is less than 1.
+func (t *Table[K, V]) Page(of interface{ selection() *typed.Selection }, cursor string, rowsMax int) (page Page[K, V], err error) {
+	var selection *typed.Selection
+	if of != nil {
+		selection = of.selection()
+	}
+	page.Keys, page.Rows, page.Next, err = (*typed.Table[K, V])(t).Page(selection, cursor, rowsMax)
+	return page, err
+}
+
 func (t *Table[K, V]) whole() Range[K, V] { return Range[K, V]((*typed.Table[K, V])(t).Range()) }
 
 // A Range selects rows of a table, or entries of an index, for a loop. Like its table, it is valid only while the model
 // runs your function.
 type Range[K comparable, V any] typed.Range[K, V]
+
+func (r Range[K, V]) selection() *typed.Selection { return new(typed.Range[K, V](r).Selection()) }
 
 // Prefix selects the keys that equal key in the given number of leading fields, in place of an earlier prefix. It compares
 // whole fields; for the beginning of a string, use StartsWith. A key that is not a struct has one field. Prefix panics if the

@@ -42,7 +42,7 @@ func (m *Model[S, C, R]) OnTimer(field string, fire func(state S, entry Entry, k
 	return m
 }
 
-// timedMachine is the state machine of a model that has timers. Other models must not implement Scheduled, because the
+// timedMachine is the state machine of a model that has timers or fills. Other models must not implement Scheduled, because the
 // server would then treat clock entries as if they could change the state.
 type timedMachine[S, C, R any] struct{ *modelMachine[S, C, R] }
 
@@ -67,4 +67,5 @@ func (m timedMachine[S, C, R]) expire(index uint64, nanos int64) {
 		m.state.Fire(field, key, nanos, func() { m.model.onTimer[field](m.state.Modify().(S), Entry{Index: index, Time: nanos}, key) })
 		m.state.ResetOuterFields()
 	})
+	m.state.RunFills(nanos, m.active)
 }

@@ -17,6 +17,8 @@ type (
 	UpgradeBlocker = wire.UpgradeBlocker
 	// UpgradeChange is a schema item that an activation has yet to add or remove.
 	UpgradeChange = wire.UpgradeChange
+	// UpgradeFill is the progress of an unfinished fill of a model.
+	UpgradeFill = wire.UpgradeFill
 )
 
 // The actions of Upgrade. docs/operate/upgrades.md describes the procedures.

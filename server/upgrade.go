@@ -51,6 +51,8 @@ const (
 // that wait for the activation. PendingItems has the first 20 of them. The positions of a Go command's fields count only if nothing
 // else waits.
 //
+// In that result, Fills has the unfinished fills of a Model.
+//
 // In the default group, Catalog is true if the cluster has a catalog of shards, and CatalogStarting while it creates one.
 type UpgradeStatus = wire.UpgradeStatus
 
@@ -60,6 +62,9 @@ type UpgradeBlocker = wire.UpgradeBlocker
 
 // UpgradeChange is an element of UpgradeStatus.PendingItems. Its fields are Item, a string, and Removes, a bool.
 type UpgradeChange = wire.UpgradeChange
+
+// UpgradeFill is an element of UpgradeStatus.Fills. It has the fields of statemachine.FillStatus.
+type UpgradeFill = wire.UpgradeFill
 
 // Upgrade performs an action, and returns the group's status after the action and the activations that follow from it.
 // It must be called on the leader. Every action can safely be repeated. If the error matches ErrUpgrade, nothing was

@@ -18,6 +18,7 @@ type inspection struct {
 	basePart
 	isLayer  bool
 	problems []string // the machine's problems that the status lists
+	halts    []string // the same for its fills, which do not harm a snapshot
 	dropped  []string // the active fields that the program drops
 
 	callProblems, notes, advice []string // the machine's texts that the status shows as notes
@@ -45,6 +46,14 @@ func (p *inspection) turn(time.Duration) {
 	p.relist(&r.shared.notes, p.notes, found.Notes)
 	p.relistUnlogged(&r.shared.notes, p.advice, found.Advice)
 	p.advice = found.Advice
+	var halts []string
+	for _, fill := range found.Fills {
+		if fill.Problem != "" {
+			halts = append(halts, fill.Problem)
+		}
+	}
+	p.relist(&r.shared.problems, p.halts, halts)
+	p.halts = halts
 	p.dropped, p.problems = found.Dropped, found.Problems
 	p.callProblems, p.notes = found.CallProblems, found.Notes
 	if !slices.Equal(p.unhashed, found.Unhashed) {

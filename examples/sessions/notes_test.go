@@ -42,7 +42,7 @@ var saveNote = oarlock.NewCommand(notebookModel, "save", func(s *notebook, _ oar
 	if stored, _ := s.Notes.Get(n.Title); stored.Revision != n.Revision {
 		return 0, errChanged
 	}
-	if n.size() > pageBytesMax {
+	if len(n.Title)+len(n.Text) > 1<<20 {
 		return 0, errors.New("the note is too long")
 	}
 	s.LastRevision++
@@ -70,40 +70,20 @@ func update(ctx context.Context, node *oarlock.Node, title string, change func(*
 	}
 }
 
-const pageBytesMax = 1 << 20 // half of the default limit
-
-// size is at least that of the note's encoding.
-func (n note) size() int { return len(n.Title) + len(n.Text) + 64 }
-
-type notePage struct {
-	Notes []note
-	More  bool
-	Next  string // the title with which the next page begins
-}
-
-var listNotes = oarlock.NewQuery(notebookModel, "list", func(s *notebook, first string) (page notePage, _ error) {
-	size := 0
-	for title, n := range s.Notes.From(first) {
-		size += n.size()
-		if size > pageBytesMax && len(page.Notes) > 0 {
-			page.More, page.Next = true, title
-			break
-		}
-		page.Notes = append(page.Notes, n)
-	}
-	return page, nil
+var listNotes = oarlock.NewQuery(notebookModel, "list", func(s *notebook, cursor string) (oarlock.Page[string, note], error) {
+	return s.Notes.Page(nil, cursor, 1000)
 })
 
-func eachNote(ctx context.Context, node *oarlock.Node, visit func(note)) (err error) {
-	for page := (notePage{More: true}); page.More; {
-		if page, err = listNotes.Ask(ctx, node, page.Next); err != nil {
-			return err
-		}
-		for _, n := range page.Notes {
+func eachNote(ctx context.Context, node *oarlock.Node, visit func(note)) error {
+	for cursor := ""; ; {
+		page, err := listNotes.Ask(ctx, node, cursor)
+		for _, n := range page.Rows {
 			visit(n)
 		}
+		if cursor = page.Next; cursor == "" {
+			return err
+		}
 	}
-	return nil
 }
 
 // takeNotes deletes all notes, and returns them without regard to their size.
@@ -166,12 +146,12 @@ func TestPagesReturnMoreThanOneResultCanHold(t *testing.T) {
 		require.NoError(t, eachNote(ctx, node, func(n note) { found = append(found, len(n.Text)) }))
 		return found
 	}
-	want := []int{1, 700 << 10, 700 << 10, 0, 2, pageBytesMax - note{Title: "5"}.size(), 3}
+	want := []int{1, 700 << 10, 700 << 10, 0, 2, 1<<20 - 1, 3}
 	for i, size := range want {
 		_, err := saveNote.Propose(ctx, node, note{Title: fmt.Sprint(i), Text: strings.Repeat("x", size)})
 		require.NoError(t, err)
 	}
-	_, err := saveNote.Propose(ctx, node, note{Text: strings.Repeat("x", pageBytesMax)})
+	_, err := saveNote.Propose(ctx, node, note{Text: strings.Repeat("x", 1<<20+1)})
 	require.ErrorContains(t, err, "too long")
 	require.Equal(t, want, sizes())
 

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"errors"
-	"math"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -58,23 +57,10 @@ func (s *shop) putCustomer(name string, c customer) error {
 	return nil
 }
 
-type orderOf struct {
-	Customer string
-	Number   uint64
-}
+var byCustomer = oarlock.NewIndex(func(_ uint64, o order) []string { return []string{o.Customer} })
 
-var byCustomer = oarlock.NewIndex(func(number uint64, o order) []orderOf { return []orderOf{{o.Customer, number}} })
-
-// page returns orders from a number on, newest first. The first page begins at math.MaxUint64. next is 0 after the last.
-func (s *shop) page(from orderOf, size int) (orders []order, next uint64) {
-	for _, number := range byCustomer.Of(&s.Orders).Prefix(from, 1).Backward().From(from) {
-		if len(orders) == size {
-			return orders, number
-		}
-		o, _ := s.Orders.Get(number)
-		orders = append(orders, o)
-	}
-	return orders, 0
+func (s *shop) newestOrders(customer, cursor string) (oarlock.Page[uint64, order], error) {
+	return s.Orders.Page(byCustomer.Of(&s.Orders).Prefix(customer, 1).Backward(), cursor, 20)
 }
 
 // alone runs commands on a state machine, without a server.
@@ -102,12 +88,14 @@ func TestMailAddressIsUnique(t *testing.T) {
 
 func TestPagesHaveTheNewestOrdersFirst(t *testing.T) {
 	var s shop
-	for i, name := range []string{"bob", "ada", "bob", "eve", "bob"} {
-		s.Orders.Put(uint64(i+1), order{name, i + 1})
+	for i := range 50 {
+		s.Orders.Put(uint64(i), order{[]string{"ada", "bob"}[i%2], i})
 	}
-	first, next := s.page(orderOf{"bob", math.MaxUint64}, 2)
-	require.Equal(t, []order{{"bob", 5}, {"bob", 3}}, first)
-	last, next := s.page(orderOf{"bob", next}, 2)
-	require.Equal(t, []order{{"bob", 1}}, last)
-	require.Zero(t, next)
+	first, err := s.newestOrders("bob", "")
+	require.NoError(t, err)
+	require.Equal(t, []order{{"bob", 49}, {"bob", 47}}, first.Rows[:2])
+	last, err := s.newestOrders("bob", first.Next)
+	require.NoError(t, err)
+	require.Equal(t, []uint64{9, 7, 5, 3, 1}, last.Keys)
+	require.Empty(t, last.Next)
 }

@@ -31,6 +31,7 @@ func SummarizeUpgrades(action wire.UpgradeAction, results []Result[wire.UpgradeS
 		sum.Version, sum.VersionMin, sum.VersionMax, sum.SchemaItems = s.Version, s.VersionMin, s.VersionMax, s.SchemaItems
 	}
 	sum.Blockers, sum.LevelBlockers = mergeBlockers(results)
+	sum.Fills = mergeFills(results)
 	reachable := max(sum.Level, sum.LevelDue) // the level that every group has or can take
 	ready := true
 	for _, r := range results {
@@ -53,6 +54,23 @@ func SummarizeUpgrades(action wire.UpgradeAction, results []Result[wire.UpgradeS
 		sum.LevelDue = reachable
 	}
 	return sum, nil
+}
+
+// mergeFills adds up the progress of each fill in the groups that have not finished it.
+func mergeFills(results []Result[wire.UpgradeStatus]) (merged []wire.UpgradeFill) {
+	for _, r := range results {
+		for _, fill := range r.Value.Fills {
+			i := slices.IndexFunc(merged, func(m wire.UpgradeFill) bool { return m.Name == fill.Name })
+			if i < 0 {
+				merged = append(merged, fill)
+				continue
+			}
+			merged[i].Filled += fill.Filled
+			merged[i].Rows += fill.Rows
+			merged[i].Problem = cmp.Or(merged[i].Problem, fill.Problem)
+		}
+	}
+	return merged
 }
 
 // mergeBlockers lists each blocker of an activation, and each of a level, once, with the first group that it blocks.

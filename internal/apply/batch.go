@@ -65,6 +65,7 @@ func (a *Applier) Execute(batch *Batch) (done bool, err error) {
 	}
 	if err == nil {
 		a.findEarlyWrites()
+		a.followFills()
 	}
 	if hasWaiters && err == nil {
 		a.wakeMarked()

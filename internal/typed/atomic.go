@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
-	"runtime"
 	"slices"
 	"time"
 
@@ -173,10 +172,8 @@ func (s *State) survive(function func() error) (err error) {
 			return
 		}
 		value := recover()
-		_, isRuntimeError := value.(runtime.Error)
-		_, isExplicit := value.(*runtime.PanicNilError)
 		switch {
-		case isRuntimeError && !isExplicit:
+		case isBug(value):
 			s.panicked, err = cmp.Or(s.panicked, panics.NewError(value)), ErrPanicked
 		case value != nil: // It is nil during runtime.Goexit.
 			panics.Repeat(value)

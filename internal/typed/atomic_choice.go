@@ -76,7 +76,7 @@ func (c *Codec) sharedField() string {
 		return ""
 	}
 	for f := range root.Fields() {
-		hasOwnUndo := isTable(f.Type) || isTimers(f.Type) || f.Type == topicsType
+		hasOwnUndo := isTable(f.Type) || isOwnField(f.Type)
 		if !hasOwnUndo && droppedNames(f) == nil && sharesMemory(f.Type) {
 			return root.String() + "." + f.Name
 		}

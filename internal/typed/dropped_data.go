@@ -16,6 +16,8 @@ type droppedData struct {
 	types    activeItems       // the parsed schema; nil until it is needed
 	columns  map[uint64]string // the snapshot's columns that the program lacks, as schema items
 	elements map[string]uint64 // by path; only fields with data
+
+	unfinishedFill string // the name of a dropped fill that is not done, or ""
 }
 
 func (c *droppedData) add(path string, count uint64) {
@@ -35,6 +37,12 @@ func (c *droppedData) addField(r reader, n *node, name []byte) {
 	}
 	if c.types == nil {
 		c.types = parseItems(c.schema)
+	}
+	if c.types[n.path][string(name)] == fillDescription {
+		if progress, err := r.bytes(); err == nil && string(progress) != fillDone {
+			c.unfinishedFill = string(name)
+		}
+		return
 	}
 	path := n.place() + "." + string(name)
 	c.add(path, c.countElements(r, path, c.types[n.path][string(name)]))

@@ -96,8 +96,12 @@ func (r Range[K, V]) span(first *K) rows.Span {
 	if first == nil {
 		return span
 	}
-	key := r.appendKey(nil, reflect.ValueOf(first).Elem())
-	if !r.backward {
+	return spanFrom(span, r.appendKey(nil, reflect.ValueOf(first).Elem()))
+}
+
+// spanFrom returns the part of a span that begins, in its direction, at the entries with a key.
+func spanFrom(span rows.Span, key []byte) rows.Span {
+	if !span.Backward {
 		if bytes.Compare(key, span.From) > 0 {
 			span.From = key
 		}

@@ -161,8 +161,9 @@ func (s *State) activeTimers(yield func(int, *Timers) bool) {
 	}
 }
 
-// NextDue returns the cluster time at which the next timer fires. ok is false if there is no timer.
+// NextDue returns the cluster time at which the next timer fires, or a fill has its next batch. ok is false if there is neither.
 func (s *State) NextDue() (due int64, ok bool) {
+	due, ok = s.nextBatchDue()
 	for _, t := range s.activeTimers {
 		if first, has := t.earliest(); has && (!ok || first.due < due) {
 			due, ok = first.due, true

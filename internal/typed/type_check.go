@@ -79,7 +79,7 @@ func (s typeChecker) check(t reflect.Type, path string) error {
 		return nil
 	case isGenerated(t):
 		return s.misplacedMessageError(t, path)
-	case t == topicsType || isTimers(t) || isTable(t):
+	case isOwnField(t) || isTable(t):
 		return fmt.Errorf("%s has the type %s, which works only as a field of the state's outermost struct; move it there", path, t)
 	case t.Kind() == reflect.Interface:
 		return fmt.Errorf("%s is a %s, which a snapshot cannot store; use a concrete type, or json.RawMessage for data of any shape", path, t.Kind())
@@ -103,6 +103,9 @@ func (s typeChecker) check(t reflect.Type, path string) error {
 	}
 	return nil
 }
+
+// isOwnField reports whether t is one of oarlock's types for a field of the state, other than a table.
+func isOwnField(t reflect.Type) bool { return t == topicsType || isTimers(t) || isFill(t) }
 
 func (s typeChecker) checkPointer(t reflect.Type, path string) error {
 	switch isToMessage := isMessage(t.Elem()); {
@@ -174,7 +177,7 @@ func (s typeChecker) checkFields(t reflect.Type, path string) error {
 			return fmt.Errorf("%s.%s and %s.%s are both stored as %s; give the newer field another name", path, owners[name], path, f.Name, name)
 		}
 		owners[name] = f.Name
-		if isState && (f.Type == topicsType || isTimers(f.Type)) {
+		if isState && isOwnField(f.Type) {
 			continue
 		}
 		check := s.check
