@@ -34,21 +34,6 @@ func (h *heirCheck) isAwaited() bool {
 	return h.isHeir() && h.stage != heirNoLongerAwaited && !isDecided
 }
 
-// inherit records that the state after index is the predecessor's. That needs no write of its own: until the record names this
-// build, each start finds it again.
-func (h *heirCheck) inherit(index raft.Index) {
-	if h.r.inspection.isLayer {
-		h.r.replay.record.Inherited = index
-	}
-}
-
-func (h *heirCheck) end(now time.Duration) {
-	if c := &h.r.replay; h.isHeir() {
-		c.record.Inherited = 0
-		c.writeSoon(now)
-	}
-}
-
 func (h *heirCheck) turn(now time.Duration) {
 	r := h.r
 	switch {
@@ -70,7 +55,7 @@ func (h *heirCheck) turn(now time.Duration) {
 func (h *heirCheck) beginWaiting(now time.Duration) {
 	r := h.r
 	if r.checkLeader.isAlone() {
-		h.end(now)
+		r.replay.endInheritance()
 		return
 	}
 	h.stage, h.askAt, h.waitUntil = heirWaiting, now, now+r.checks.usualDuration()
@@ -104,9 +89,24 @@ func (h *heirCheck) conclude(check *wire.CheckRequest, own *wire.CheckReport, vo
 	switch {
 	case !own.IsHeir:
 	case compare.IsConfirmed(own, check.Reports, 0), !lacksHash(check, voters):
-		h.end(r.now)
+		r.replay.endInheritance()
 	default: // Asking again would not bring a member back.
 		h.stage = heirNoLongerAwaited
 	}
 	return false
+}
+
+// inherit records that the state after index is the predecessor's. That needs no write of its own: until the record names this
+// build, each start finds it again.
+func (c *replayChecks) inherit(index raft.Index) {
+	if c.r.inspection.isLayer {
+		c.record.Inherited = index
+	}
+}
+
+func (c *replayChecks) endInheritance() {
+	if c.record.Inherited != 0 {
+		c.record.Inherited = 0
+		c.writeSoon(c.r.now)
+	}
 }

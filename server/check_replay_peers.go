@@ -56,7 +56,7 @@ func (p *peerReplay) begin(restored raft.Index) {
 	p.confirmed = p.r.replay.record.Inherited
 	if p.r.replay.isEarlierBuild(p.previous) {
 		p.stage, p.confirmed = peersCatchingUp, restored
-		p.r.replay.heir.inherit(restored)
+		p.r.replay.inherit(restored)
 	}
 }
 
