@@ -54,6 +54,9 @@ func newPullHost(q *C.struct_oar_work_queue, group C.uint64_t, entries *entryBuf
 	if flags&C.OAR_PULL_QUERY_BATCH != 0 {
 		features.querier = p
 	}
+	if flags&C.OAR_PULL_REPORTS != 0 {
+		features.reporter = p
+	}
 	return p, features
 }
 

@@ -67,7 +67,7 @@ func recordResponses(t *testing.T) (responses map[string]*httptest.ResponseRecor
 			time.Sleep(time.Second)
 		}
 		responses = make(map[string]*httptest.ResponseRecorder)
-		for _, path := range []string{"/", "/page.js", "/plot.js", "/shards.js", "/page.css", "/verdict", "/status", "/events", "/samples"} {
+		for _, path := range []string{"/", "/page.js", "/plot.js", "/shards.js", "/application.js", "/page.css", "/verdict", "/status", "/events", "/samples"} {
 			responses[path] = httptest.NewRecorder()
 			h.ServeHTTP(responses[path], httptest.NewRequest("GET", path+"?group=1&brief", nil))
 		}
@@ -81,6 +81,10 @@ func TestPageShowsTheClusterAndEscapesHTML(t *testing.T) {
 	chromium := findChromium(t)
 	responses := recordResponses(t)
 	web := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/application" { // The key-value store has no commands and tables to show.
+			_, _ = w.Write([]byte(`{"commands": [{"name": "put", "kind": "", "executed": 3, "refused": 1, "nanos": 8000}], "tables": []}`))
+			return
+		}
 		recorded := responses[r.URL.Path]
 		if recorded == nil || r.FormValue("after") != "" {
 			_, _ = w.Write([]byte("[]"))
@@ -99,6 +103,7 @@ func TestPageShowsTheClusterAndEscapesHTML(t *testing.T) {
 	require.Contains(t, document, `<section id="health" class="degraded">`)
 	require.Contains(t, document, ">2 of 3 servers up; one more failure stops the cluster<")
 	require.Contains(t, document, ">No backup is recorded.<")
+	require.Contains(t, document, `<td>put</td><td class="number">3</td><td class="number">1</td><td class="number">2 µs</td>`)
 	require.Contains(t, document, `<span class="bad-text">Server 3 is silent: `, "as an event")
 	require.Contains(t, document, "<td>memnet:3</td><td>"+server.Version()+"</td>", "its last version is remembered")
 	require.Regexp(t, `id="p99"><svg[^>]*>(<[^p][^<]*)*<path class="s0"[^<]*</path><path class="s1" d="M[^"]*L`, document, "the past is plotted")

@@ -1,6 +1,7 @@
 package monitor
 
 import (
+	"context"
 	"maps"
 	"math"
 	"slices"
@@ -38,6 +39,7 @@ type collector struct {
 	allGroups bool
 	allShards bool
 	shardWork shardWork
+	usage     applicationUsage
 }
 
 // Describe implements prometheus.Collector.
@@ -82,6 +84,7 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	if c.allGroups {
 		labelled = st.Groups
 	}
+	s.collectUsage(c.usage.read(context.Background(), c.server).ofGroups(labelled))
 	if !c.allShards {
 		shards = nil
 	}

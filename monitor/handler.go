@@ -52,6 +52,7 @@ func newHandler(s *server.Server, o Options, stopErr func() error) http.Handler 
 	eachShard.allShards = true
 	routes.Handle("/metrics/shards", metricsHandler(eachShard))
 	routes.HandleFunc("/shards", h.serveShards)
+	routes.HandleFunc("/application", h.serveApplication)
 	routes.HandleFunc("/livez", h.serveLiveness)
 	routes.HandleFunc("/readyz", h.serveReadiness)
 	routes.HandleFunc("/status", h.serveStatus)
@@ -106,6 +107,7 @@ type handler struct {
 	readiness readinessChecker
 	judge     *judge
 	samples   sampleHistory
+	usage     applicationUsage
 }
 
 // surveysPerSample is how often the handler surveys the cluster in each sampleInterval. More than one survey lets it

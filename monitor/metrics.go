@@ -154,6 +154,14 @@ var (
 	quarantined     = gauge("quarantined", "1 if this server's state differs from the majority's or the previous program's, so that it serves no reads.", "group")
 )
 
+// Metrics of a Go model or a Python class. Shards are added up by kind, and other groups have no kind.
+var (
+	calls       = counter("calls", "Committed calls of a model's or a class's command, by outcome: executed or refused. Every replica counts them, also in the replay after a start.", "group", "kind", "command", "outcome")
+	callSeconds = counter("call_seconds", "Time spent in those calls. In Go, it is estimated from samples.", "group", "kind", "command")
+	tableRows   = gauge("table_rows", "Rows in a table.", "group", "kind", "table")
+	tableBytes  = gauge("table_bytes", "Size of a table's encoded keys and rows, without its indexes.", "group", "kind", "table")
+)
+
 // Metrics of each follower. Only the leader reports them.
 var (
 	followerLag       = gauge("follower_lag_entries", "Entries in the leader's log that the follower has not yet acknowledged.", "group", "follower")

@@ -12,12 +12,13 @@ var pageAssets embed.FS
 
 // pageRoutes maps each route of the monitoring page to its file.
 var pageRoutes = map[string]http.Handler{
-	"/{$}":       servePageFile("index.html", "text/html; charset=utf-8"),
-	"/page.css":  servePageFile("page.css", "text/css; charset=utf-8"),
-	"/page.js":   servePageFile("page.js", "text/javascript; charset=utf-8"),
-	"/plot.js":   servePageFile("plot.js", "text/javascript; charset=utf-8"),
-	"/shards.js": servePageFile("shards.js", "text/javascript; charset=utf-8"),
-	"/icon.svg":  servePageFile("icon.svg", "image/svg+xml"),
+	"/{$}":            servePageFile("index.html", "text/html; charset=utf-8"),
+	"/page.css":       servePageFile("page.css", "text/css; charset=utf-8"),
+	"/page.js":        servePageFile("page.js", "text/javascript; charset=utf-8"),
+	"/plot.js":        servePageFile("plot.js", "text/javascript; charset=utf-8"),
+	"/shards.js":      servePageFile("shards.js", "text/javascript; charset=utf-8"),
+	"/application.js": servePageFile("application.js", "text/javascript; charset=utf-8"),
+	"/icon.svg":       servePageFile("icon.svg", "image/svg+xml"),
 }
 
 func servePageFile(name, kind string) http.Handler {

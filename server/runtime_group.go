@@ -33,6 +33,7 @@ type group struct {
 	fetchDone      chan struct{} // closed when the latest fetchJob has ended; used only in turns
 
 	sendJobs atomic.Int32 // the running jobs of queueStream
+	usage    usageCache
 
 	// logWriter.mu guards this field.
 	saves []*saveJob

@@ -64,10 +64,13 @@ const (
 	MethodInvite Method = 43 // group, an encoded Invitation
 
 	MethodBootstrap Method = 44 // group
+
+	MethodRows   Method = 50 // group, and the fields of RowsRequest
+	MethodSchema Method = 51 // group
 )
 
 // MethodLast is the highest method number.
-const MethodLast = MethodBootstrap
+const MethodLast = MethodSchema
 
 var methodNames = [...]string{
 	MethodHello: "hello", MethodPropose: "propose", MethodQuery: "query", MethodSessionOpen: "session_open",
@@ -83,6 +86,7 @@ var methodNames = [...]string{
 	MethodFeedRead: "feed_read", MethodFeedSnapshot: "feed_snapshot", MethodFeedSnapshotRead: "feed_snapshot_read",
 	MethodWait: "wait", MethodWaitCancel: "wait_cancel",
 	MethodStatusPage: "status_page", MethodForceStart: "force_start", MethodInvite: "invite",
+	MethodRows: "rows", MethodSchema: "schema",
 }
 
 // methodParams is how many parameters each method takes.
@@ -97,6 +101,7 @@ var methodParams = [...]int{
 	MethodFeedRead: 4, MethodFeedSnapshot: 2, MethodFeedSnapshotRead: 3,
 	MethodWait: 3, MethodWaitCancel: 1,
 	MethodStatusPage: 1, MethodForceStart: 1, MethodInvite: 2,
+	MethodRows: 5, MethodSchema: 1,
 }
 
 // String returns the method's name on the wire.
@@ -156,6 +161,7 @@ type ClientRequest struct {
 	LagMax      time.Duration // in archive_record: how old BackupTime may get before the archive counts as behind
 	Cursor      LogCursor
 	Feed        FeedRequest
+	Rows        *RowsRequest
 
 	Upgrade UpgradeAction
 	Check   CheckAction
@@ -203,14 +209,7 @@ func (r *ClientRequest) appendParams(buf []byte) []byte {
 	case MethodWaitCancel:
 		return appendUint(buf, uint64(r.WaitID))
 	case MethodQuery, MethodWait:
-		buf = appendUint(buf, uint64(r.Group))
-		buf = rpcAppendBytes(buf, r.Body)
-		if !r.Indexed {
-			return appendUint(buf, uint64(r.Consistency.Level))
-		}
-		buf = appendUint(appendArray(buf, consistencyParams), uint64(r.Consistency.Level))
-		buf = appendUint(appendUint(buf, uint64(r.Consistency.MaxAge)), uint64(r.Consistency.MinIndex))
-		return appendBool(buf, r.Any)
+		return r.appendQuery(buf)
 	case MethodSessionClose, MethodSessionKeep:
 		return appendUint(appendUint(buf, uint64(r.Group)), r.Session)
 	case MethodStatus:
@@ -223,7 +222,7 @@ func (r *ClientRequest) appendParams(buf []byte) []byte {
 	case MethodTransferLeadership:
 		return appendUint(appendUint(buf, uint64(r.Group)), uint64(r.To))
 	case MethodSessionOpen, MethodBarrier, MethodMembers, MethodStepDown, MethodSnapshot, MethodUpgradeStatus, MethodReleaseQuarantine,
-		MethodStatusPage, MethodForceStart, MethodBootstrap:
+		MethodStatusPage, MethodForceStart, MethodBootstrap, MethodSchema:
 		return appendUint(buf, uint64(r.Group))
 	case MethodRollback, MethodInvite:
 		return rpcAppendBytes(appendUint(buf, uint64(r.Group)), r.Body)
@@ -240,6 +239,8 @@ func (r *ClientRequest) appendParams(buf []byte) []byte {
 	case MethodLogRead:
 		buf = appendUint(appendUint(buf, uint64(r.Group)), uint64(r.Cursor.Index))
 		return appendUint(appendUint(appendUint(buf, uint64(r.Cursor.Term)), r.Cursor.Chain), r.Cursor.Epoch)
+	case MethodRows:
+		return r.Rows.appendTo(appendUint(buf, uint64(r.Group)))
 	case MethodUpgrade:
 		return appendUint(appendUint(buf, uint64(r.Group)), uint64(r.Upgrade))
 	case MethodCheck:
@@ -250,6 +251,17 @@ func (r *ClientRequest) appendParams(buf []byte) []byte {
 		return appendBool(appendUint(buf, uint64(r.Group)), r.Force)
 	}
 	return buf
+}
+
+func (r *ClientRequest) appendQuery(buf []byte) []byte {
+	buf = appendUint(buf, uint64(r.Group))
+	buf = rpcAppendBytes(buf, r.Body)
+	if !r.Indexed {
+		return appendUint(buf, uint64(r.Consistency.Level))
+	}
+	buf = appendUint(appendArray(buf, consistencyParams), uint64(r.Consistency.Level))
+	buf = appendUint(appendUint(buf, uint64(r.Consistency.MaxAge)), uint64(r.Consistency.MinIndex))
+	return appendBool(buf, r.Any)
 }
 
 // ParseClientRequest parses a message from ClientReader. Every error matches ErrMalformed. If a request is invalid but
@@ -343,6 +355,8 @@ func (r *ClientRequest) parseParams(c *rpcCursor) error {
 		r.Backup, r.Offset = c.uint(), c.uint()
 	case MethodLogRead:
 		r.Cursor = LogCursor{Index: raft.Index(c.uint()), Term: raft.Term(c.uint()), Chain: c.uint(), Epoch: c.uint()}
+	case MethodRows:
+		r.Rows = c.rowsRequest()
 	case MethodUpgrade:
 		action := c.uint()
 		if action > uint64(UpgradeActionMax) {
@@ -359,13 +373,18 @@ func (r *ClientRequest) parseParams(c *rpcCursor) error {
 	case MethodReplaceState:
 		r.Force = c.bool()
 	case MethodChangeMembership, MethodPlanMembership:
-		whole := c.b
-		change, err := c.membershipChange()
-		if err != nil {
-			return err
-		}
-		r.Body, r.Change = whole[:len(whole)-len(c.b):len(whole)-len(c.b)], &change
+		return r.parseChange(c)
 	}
+	return nil
+}
+
+func (r *ClientRequest) parseChange(c *rpcCursor) error {
+	whole := c.b
+	change, err := c.membershipChange()
+	if err != nil {
+		return err
+	}
+	r.Body, r.Change = whole[:len(whole)-len(c.b):len(whole)-len(c.b)], &change
 	return nil
 }
 

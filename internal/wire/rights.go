@@ -39,8 +39,8 @@ var methodRights = [MethodLast + 1]Right{
 	MethodUpgrade: RightAdmin, MethodCheck: RightAdmin, MethodSavedStateOpen: RightAdmin, MethodReleaseQuarantine: RightAdmin,
 	MethodReplaceState: RightAdmin, MethodBackupOpenPaced: RightAdmin, MethodBackupRecord: RightAdmin, MethodForceStart: RightAdmin,
 	MethodLogRead: RightAdmin, MethodArchiveRecord: RightAdmin, MethodInvite: RightAdmin, MethodBootstrap: RightAdmin,
-	MethodStatusPage: RightRead,
-	MethodFeedRead:   RightRead, MethodFeedSnapshot: RightRead, MethodFeedSnapshotRead: RightRead,
+	MethodStatusPage: RightRead, MethodSchema: RightRead, MethodRows: RightAdmin,
+	MethodFeedRead: RightRead, MethodFeedSnapshot: RightRead, MethodFeedSnapshotRead: RightRead,
 }
 
 // Right returns the right that a client needs for the method.

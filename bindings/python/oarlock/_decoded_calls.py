@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple, Optional
 
+from ._call_formats import parse_call
 from ._classes._replicated import get_model
-from ._replica import parse_call
 
 
 class Call(NamedTuple):

@@ -40,6 +40,7 @@ from ._machine import (
     applies_singly,
     refusal_flags,
 )
+from ._msgpack import pack, unpack
 from ._running import running
 from ._status import Status
 from ._topics import NotYet, collecting
@@ -333,6 +334,8 @@ class Worker(threading.Thread):
             _abi.WORK_ADMIT: self._admit,
             _abi.WORK_SYNC: self._sync,
             _abi.WORK_INSPECT: lambda work: call_inspection(self._machines[work.group]),
+            _abi.WORK_USAGE: lambda work: pack(cast(Layer, self._machines[work.group])._usage_report()),
+            _abi.WORK_ROWS: self._rows,
             _abi.WORK_CREATE: machines.create,
             _abi.WORK_DESTROY: machines.destroy,
             _abi.WORK_DROP: machines.drop,
@@ -423,6 +426,9 @@ class Worker(threading.Thread):
             return answer_queries(self._machines[work.group], decode_entries(work), work.time / 1e9, hand_over)
         request = _abi.string_at(work.data, work.data_len) if work.data_len else b""
         return as_result(self._machines[work.group].query(request), "query")
+
+    def _rows(self, work: _abi.Work) -> bytes:
+        return pack(cast(Layer, self._machines[work.group])._stored_rows(unpack(_abi.string_at(work.data, work.data_len))))
 
     def _prepare_snapshot(self, work: _abi.Work) -> bytes:
         self._captures[work.id] = self._machines[work.group].prepare_snapshot()

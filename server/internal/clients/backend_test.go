@@ -93,6 +93,10 @@ func (f *fakeBackend) Do(r wire.ClientRequest, done *Call) {
 			return
 		}
 		done.Complete([]byte("oar")[min(r.Offset, 3):], nil)
+	case wire.MethodRows:
+		done.Complete(wire.EncodeClientValue(wire.ClientRows{Format: wire.RowsOfGo, Tables: []wire.TableSize{{Name: "Orders", Rows: 2, Bytes: 40}}}))
+	case wire.MethodSchema:
+		done.Complete(wire.EncodeClientValue(wire.ClientSchema{Items: []string{"command int"}}))
 	case wire.MethodInvite:
 		done.Complete([]byte("RRRRRRRRRRRRRRRR"), nil)
 	case wire.MethodRollback:

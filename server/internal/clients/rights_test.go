@@ -35,6 +35,8 @@ func TestRequestIsDeniedExactlyIfTheClientLacksItsRight(t *testing.T) {
 			switch m {
 			case wire.MethodSessionKeep, wire.MethodSessionClose:
 				r.Session = 77
+			case wire.MethodRows:
+				r.Rows = new(wire.RowsRequest)
 			case wire.MethodBackupRecord, wire.MethodArchiveRecord:
 				r.BackupIndex, r.BackupTime, r.LagMax = 1, 1, 1
 			case wire.MethodChangeMembership, wire.MethodPlanMembership:
