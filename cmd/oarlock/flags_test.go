@@ -34,6 +34,8 @@ var commandKinds = map[string]string{
 	"json timeout": "init, join, repair, kv get, kv scan, kv watch, " +
 		"shards create, shards list, shards locate, group list, group show, group move, member drain",
 	"json timeout dry-run": "shards delete, shards force-start, balance",
+	// rows prints nothing but JSON.
+	"timeout group": "rows",
 	// state replace keeps the old state.
 	"json timeout group": "status, verify, snapshot, backup, log tail, leader show, leader transfer, leader step-down, " +
 		"member list, member wait, member plan, member cancel, state save, state release, state replace, " +

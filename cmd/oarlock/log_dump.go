@@ -39,6 +39,7 @@ type entryView struct {
 	Body  []byte `json:"body,omitempty"`
 
 	bytes int
+	call  string // replaces the bytes of Command in the summary
 }
 
 type rulesView struct {
@@ -150,6 +151,8 @@ func (e *entryView) summary() string {
 			text += ", learners " + formatMemberList(e.Learners)
 		}
 		return text
+	case e.call != "":
+		return e.call
 	case e.Command != nil:
 		text := fmt.Sprintf("%q", e.Command[:min(len(e.Command), contentMax)])
 		if len(e.Command) > contentMax {

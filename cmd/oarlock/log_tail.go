@@ -8,12 +8,16 @@ import (
 	"fmt"
 	"log/slog"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/statetext"
 	"github.com/oarlock/oarlock/feed"
+	"github.com/oarlock/oarlock/internal/admin"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -26,6 +30,7 @@ type tailer struct {
 
 	client *client.Client
 	out    *bufio.Writer
+	calls  *statetext.Calls
 }
 
 // feedLine is one JSON line of the feed.
@@ -38,6 +43,9 @@ type feedLine struct {
 	Command *[]byte `json:"command,omitempty"` // a pointer, so that an empty command is printed
 	Refused bool    `json:"refused,omitempty"`
 	Undone  bool    `json:"undone,omitempty"`
+
+	Name      string          `json:"name,omitempty"`
+	Arguments json.RawMessage `json:"arguments,omitempty"`
 }
 
 func newTail(group *groupFlag) *cobra.Command {
@@ -47,11 +55,11 @@ func newTail(group *groupFlag) *cobra.Command {
 		Long: "Prints the cluster's feed: each executed command once, in order, and each rollback. Retries and other log\n" +
 			"entries are omitted. The command runs until it is interrupted, and continues on another server after a\n" +
 			"failure. It needs the right to read the feed (rights.feed).\n\n" +
-			"If a model or a class has refused a command, the line has the kind undone, or refused if the command\n" +
-			"may have changed the state.\n\n" +
+			"A call of a model or a class is shown with its name and its arguments. If it was refused, the line has the\n" +
+			"kind undone, or refused if the command may have changed the state.\n\n" +
 			"--json prints one object per line, with the fields index, term, kind (command or rollback), time (cluster\n" +
 			"time in nanoseconds), chain (a hash of the log up to the entry) and command (in base64). A refused\n" +
-			"command also has the field refused, and undone if it has changed nothing.\n\n" +
+			"command also has the field refused, and undone if it has changed nothing. A call also has name and arguments.\n\n" +
 			"Exit status 1: the feed does not have the index, or the cluster has lost printed entries.\n" +
 			"Exit status 5: there was no response within --timeout, or the request was refused.",
 	}, func(c *cobra.Command, path string, _ []string) (err error) {
@@ -118,11 +126,23 @@ func (t *tailer) findEnd(ctx context.Context) (end, chain uint64, err error) {
 	return end, chain, requireSingleGroup(ctx, t.client)
 }
 
+// findSchema returns the schema that describes the arguments of calls. The feed can be printed without it.
+func (t *tailer) findSchema(ctx context.Context) []string {
+	ctx, cancel := context.WithTimeout(ctx, t.timeout)
+	defer cancel()
+	schema, err := admin.Of(t.client).Schema(ctx)
+	if isOlderServer := errors.Is(err, wire.ErrMalformed); err != nil && !isOlderServer {
+		fmt.Fprintf(stderr, "warning: some arguments are shown as bytes, because the schema is unknown: %v\n", err)
+	}
+	return schema
+}
+
 func (t *tailer) run(ctx context.Context, from uint64) error {
 	end, chain, err := t.findEnd(ctx)
 	if err != nil {
 		return err
 	}
+	t.calls = statetext.NewCalls(t.findSchema(ctx))
 	o := feed.Options{Undone: true, Log: slog.NewTextHandler(stderr, nil)}
 	if from == feed.Now {
 		from, o.Chain = end, chain
@@ -175,8 +195,12 @@ func (t *tailer) nextBatch(ctx context.Context, r feed.Reader) ([]feed.Item, err
 }
 
 func (t *tailer) print(item *feed.Item) error {
+	name, arguments, isCall := t.calls.Read(item.Command)
 	if !t.asJSON {
 		e := entryView{Index: raft.Index(item.Index), Term: raft.Term(item.Term), Kind: item.Kind.String(), Command: item.Command, bytes: len(item.Command)}
+		if isCall {
+			e.call = callSummary(name, arguments)
+		}
 		if item.Undone {
 			e.Kind = "undone"
 		} else if item.Refused {
@@ -189,5 +213,19 @@ func (t *tailer) print(item *feed.Item) error {
 	if item.Kind == feed.KindCommand {
 		line.Command, line.Refused, line.Undone = &item.Command, item.Refused, item.Undone
 	}
+	if isCall && json.Valid([]byte(arguments)) { // Package json limits their depth.
+		line.Name, line.Arguments = name, json.RawMessage(arguments)
+	}
 	return json.NewEncoder(t.out).Encode(line)
+}
+
+// callCharactersMax is how much of a call a line shows without --json.
+const callCharactersMax = 200
+
+func callSummary(name, arguments string) string {
+	whole := strings.TrimPrefix(quoteKey([]byte(name))+" "+arguments, " ")
+	if short := fmt.Sprintf("%.*s", callCharactersMax, whole); short != whole {
+		return short + "…"
+	}
+	return whole
 }

@@ -42,18 +42,18 @@ func withoutGoLevel(state *io.SectionReader) (*io.SectionReader, error) {
 // A goTable is one table of a Model.
 type goTable struct {
 	path          string // the beginning of its lines
-	key           []keyReader
+	key           []keyPart
 	row           *goType
 	offset, count int64 // of its items, in the snapshot of the rows
 }
 
-func writeGoState(to io.Writer, state *io.SectionReader) error {
+func writeGoState(to io.Writer, state *io.SectionReader, names map[string]string) error {
 	head, rows, err := splitGoState(state)
 	if err != nil {
 		return partError("the head of the state", err)
 	}
 	d := newDecoder(bufio.NewReader(head))
-	tables, err := readGoTables(d)
+	tables, err := readGoTables(d, names)
 	if err != nil {
 		return partError("the types of the tables", err)
 	}
@@ -134,18 +134,20 @@ func (t *goTable) write(to io.Writer, rows *io.SectionReader) error {
 		if err != nil {
 			return err
 		}
-		key, more, err := readKey(encodedKey, t.key)
+		key, more, err := readKey(w.style, encodedKey, t.key)
 		if err != nil {
 			return err
 		}
 		if len(more) > 0 {
-			return errors.New("a key is longer than its type allows")
+			return errLongKey
 		}
-		return w.writeRow(to, t.path, key, it.Value, func() error {
-			_, err := t.row.add(w)
-			return err
-		})
+		return w.writeRow(to, t.path, key, it.Value, func() error { return t.addRow(w) })
 	})
+}
+
+func (t *goTable) addRow(w *rowWriter) error {
+	_, err := t.row.add(w)
+	return err
 }
 
 // A numberCutter splits the number of a table from the keys of its items.

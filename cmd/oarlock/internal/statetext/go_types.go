@@ -2,12 +2,12 @@ package statetext
 
 import (
 	"cmp"
-	"encoding/binary"
-	"errors"
 	"fmt"
-	"regexp"
+	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/oarlock/oarlock/internal/wire"
 )
 
 type goKind int
@@ -15,7 +15,9 @@ type goKind int
 const (
 	goUntyped goKind = iota // a scalar, or a value with its own encoding
 	goTime
+	goText // a value that encodes itself as text
 	goBytes
+	goEnum
 	goSlice
 	goArray
 	goMap
@@ -24,16 +26,27 @@ const (
 	goPointer
 )
 
+// goTextMethod describes a goText.
+const goTextMethod = "text"
+
 // A goType describes the values at one path in a table's rows (design/tables.md#rows).
 type goType struct {
 	kind   goKind
 	elem   *goType
-	fields map[uint64]goField // by number
+	length int   // of a goArray
+	blank  token // begins the value of a field that a row omits
+
+	fields    []goField      // in the order of the text
+	positions map[uint64]int // of the fields, by their numbers
+
+	path  string // of a goEnum
+	names map[string]string
 }
 
 type goField struct {
-	label string
 	*goType
+	name       string
+	isNumbered bool // the field belongs to a message, and its name is unknown
 }
 
 // A goColumn is a schema item with its number.
@@ -42,15 +55,40 @@ type goColumn struct {
 	name, description string
 }
 
-// A goSchema has the columns by the path of their struct.
-type goSchema map[string][]goColumn
+// A goSchema builds the types of rows.
+type goSchema struct {
+	columns map[string][]goColumn // by the path of their struct
+	names   map[string]string     // as in wire.ClientRows
+	built   map[string]*goType    // by path, without pointers
+}
+
+// namesIn returns the names that a schema has for the numbers of messages and enums, in the form of wire.ClientRows.Names.
+func namesIn(schema []string) map[string]string {
+	names := map[string]string{}
+	for _, item := range schema {
+		if item, isName := strings.CutPrefix(item, wire.NameItemPrefix); isName {
+			path, number, _ := strings.Cut(item, " ")
+			parent, name := splitPath(path)
+			names[parent+"."+number] = min(name, cmp.Or(names[parent+"."+number], name)) // An enum's value may have aliases.
+		}
+	}
+	return names
+}
+
+// enumText returns the name of an enum's value, or else its number. path may be that of a field's elements.
+func enumText(s style, names map[string]string, path, number string) string {
+	if name := names[strings.TrimSuffix(path, "[]")+"."+number]; name != "" {
+		return s.word(name)
+	}
+	return number
+}
 
 // readGoTables reads the numbers in a snapshot, and returns the tables by theirs.
-func readGoTables(d *decoder) (map[uint64]*goTable, error) {
+func readGoTables(d *decoder, names map[string]string) (map[uint64]*goTable, error) {
 	if _, err := d.number(); err != nil { // the last number
 		return nil, err
 	}
-	schema := goSchema{}
+	schema := goSchema{map[string][]goColumn{}, names, map[string]*goType{}}
 	err := d.each(mapToken, func() error {
 		item, err := d.text()
 		if err != nil {
@@ -59,21 +97,21 @@ func readGoTables(d *decoder) (map[uint64]*goTable, error) {
 		path, description, _ := strings.Cut(item, " ")
 		parent, name := splitPath(path)
 		number, err := d.number()
-		schema[parent] = append(schema[parent], goColumn{number, name, description})
+		schema.columns[parent] = append(schema.columns[parent], goColumn{number, name, description})
 		return err
 	})
 	if err != nil {
 		return nil, err
 	}
 	tables := map[uint64]*goTable{}
-	for _, c := range schema[root] {
+	for _, c := range schema.columns[root] {
 		path := root + "." + c.name
 		key, row, ok := cutBrackets(c.description, "table")
 		if !ok {
 			return nil, unknownTypeError(c.description)
 		}
 		t := &goTable{path: tablePath(path)}
-		if t.key, err = goKeyReaders(key); err != nil {
+		if t.key, err = goKeyParts(key); err != nil {
 			return nil, err
 		}
 		if t.row, err = schema.build(path+"[]", row, 0); err != nil {
@@ -111,6 +149,12 @@ func cutBrackets(description, prefix string) (inside, after string, ok bool) {
 	return "", "", false
 }
 
+// cutRecursion returns the path of the enclosing type that a description refers to, if it does.
+func cutRecursion(description string) (outer string, ok bool) {
+	kind, outer, ok := strings.Cut(description, "^")
+	return outer, ok && slices.Contains([]string{"", "message", "group"}, kind)
+}
+
 func (s goSchema) build(path, description string, depth int) (t *goType, err error) {
 	if depth > depthMax {
 		return nil, errTooDeep
@@ -118,177 +162,75 @@ func (s goSchema) build(path, description string, depth int) (t *goType, err err
 	description, _, _ = strings.Cut(description, " oneof=")
 	if target, isPointer := strings.CutPrefix(description, "*"); isPointer {
 		elem, err := s.build(path, target, depth+1)
-		return &goType{kind: goPointer, elem: elem}, err
+		return &goType{kind: goPointer, elem: elem, blank: token{kind: simpleToken}}, err
 	}
+	if outer, isRecursive := cutRecursion(description); isRecursive {
+		if t = s.built[outer]; t == nil {
+			return nil, unknownTypeError(description)
+		}
+		return t, nil
+	}
+	t = &goType{blank: token{kind: simpleToken}}
+	s.built[path] = t
 	_, mapValue, isMap := cutBrackets(description, "map")
 	length, element, isList := cutBrackets(description, "")
+	t.length, _ = strconv.Atoi(length) // Only an array has a length.
 	switch {
-	case description == "time":
-		return &goType{kind: goTime}, nil
 	case description == "struct":
-		return s.buildStruct(goStruct, path, depth)
+		return t, s.buildFields(t, goStruct, path, depth)
 	case description == "message", description == "group":
-		return s.buildStruct(goMessage, path, depth)
+		return t, s.buildFields(t, goMessage, path, depth)
 	case isMap:
-		t, element = &goType{kind: goMap}, mapValue
-	case description == "[]byte":
-		return &goType{kind: goBytes}, nil
+		t.kind, element = goMap, mapValue
 	case !isList || element == "byte":
-		return &goType{kind: goUntyped}, nil
+		t.path, t.names = path, s.names
+		t.describeScalar(description)
+		return t, nil
 	case length == "":
-		t = &goType{kind: goSlice}
+		t.kind = goSlice
 	default:
-		t = &goType{kind: goArray}
+		t.kind = goArray
 	}
 	t.elem, err = s.build(path+"[]", element, depth+1)
 	return t, err
 }
 
-func (s goSchema) buildStruct(kind goKind, path string, depth int) (*goType, error) {
-	t := &goType{kind: kind, fields: map[uint64]goField{}}
-	for _, c := range s[path] {
+func (t *goType) describeScalar(description string) {
+	switch name := strings.TrimRight(description, "0123456789"); {
+	case description == "time":
+		t.kind, t.blank = goTime, zeroTime
+	case description == goTextMethod:
+		t.kind = goText
+	case description == "[]byte":
+		t.kind = goBytes
+	case description == "bytes", strings.HasSuffix(description, "]byte"):
+		t.blank = token{kind: bytesToken} // addBlank adds the zeros of an array.
+	case description == "string":
+		t.blank = token{kind: stringToken}
+	case description == "bool":
+		t.blank.simple = false
+	case description == "enum":
+		t.kind, t.blank.simple = goEnum, 0
+	case name == "float", name == "double":
+		t.blank.simple = 0.0
+	case slices.Contains([]string{"int", "uint", "uintptr", "sint", "fixed", "sfixed"}, name):
+		t.blank.simple = 0
+	}
+}
+
+func (s goSchema) buildFields(t *goType, kind goKind, path string, depth int) error {
+	t.kind, t.blank, t.positions = kind, token{kind: mapToken}, map[uint64]int{}
+	nameOf := func(c goColumn) string { return cmp.Or(s.names[path+"."+c.name], c.name) }
+	order := func(a, b goColumn) int { return strings.Compare(nameOf(a), nameOf(b)) }
+	if kind == goMessage { // Order these by their numbers.
+		order = func(a, b goColumn) int { return cmp.Or(len(a.name)-len(b.name), strings.Compare(a.name, b.name)) }
+	}
+	for i, c := range slices.SortedFunc(slices.Values(s.columns[path]), order) {
 		field, err := s.build(path+"."+c.name, c.description, depth+1)
 		if err != nil {
-			return nil, err
+			return err
 		}
-		label := fieldLabel(c.name)
-		if kind == goMessage {
-			label = c.name + ": "
-		}
-		t.fields[c.number] = goField{label, field}
+		t.fields, t.positions[c.number] = append(t.fields, goField{field, nameOf(c), kind == goMessage && nameOf(c) == c.name}), i
 	}
-	return t, nil
-}
-
-// fieldLabel returns the text before the value of a field.
-func fieldLabel(name string) string { return strconv.Quote(name) + ": " }
-
-var zeroTimeText = timeText(firstSecond, 0)
-
-// add adds the next value to the line. It reports whether the value is blank although a row may store it. As for the state
-// hash, nil equals empty.
-func (t *goType) add(w *rowWriter) (isBlank bool, err error) {
-	first, err := w.next()
-	if err != nil {
-		return false, err
-	}
-	start := len(w.line)
-	switch t.kind {
-	case goStruct, goMessage:
-		if err := first.require(mapToken); err != nil {
-			return false, err
-		}
-		order := strings.Compare
-		if t.kind == goMessage {
-			order = compareNumberedFields
-		}
-		err = w.sortedBy(order, first.length, func(int) error { return t.addField(w) })
-		return string(w.line[start:]) == "{}", err
-	case goPointer:
-		return first.isNil(), t.addPointer(w, first)
-	case goMap, goSlice, goArray:
-		return t.addElements(w, first)
-	case goBytes:
-		if first.isNil() {
-			first.kind = bytesToken
-		}
-		return first.kind == bytesToken && len(first.data) == 0, w.untypedFrom(first)
-	}
-	err = w.untypedFrom(first)
-	return t.kind == goTime && string(w.line[start:]) == zeroTimeText, err
-}
-
-// compareNumberedFields orders the texts of a message's fields by their numbers.
-func compareNumberedFields(a, b string) int {
-	return cmp.Or(cmp.Compare(strings.IndexByte(a, ':'), strings.IndexByte(b, ':')), strings.Compare(a, b))
-}
-
-// addPointer adds nil, or & and the value, so that a pointer to nil differs from nil.
-func (t *goType) addPointer(w *rowWriter, header token) error {
-	if header.isNil() {
-		w.add("nil")
-		return nil
-	}
-	if header.kind != arrayToken || header.length != 1 {
-		return errors.New("a pointer is neither nil nor an array of one value")
-	}
-	w.add("&")
-	_, err := t.elem.add(w)
-	return err
-}
-
-// addField adds the next field of a struct, unless it is dropped or blank. A row omits most blank fields, but still has a
-// struct whose only data is in a dropped field.
-func (t *goType) addField(w *rowWriter) error {
-	number, err := w.number()
-	if err != nil {
-		return err
-	}
-	field, isKnown := t.fields[number]
-	if !isKnown {
-		return w.skip()
-	}
-	start := len(w.line)
-	w.add(field.label)
-	isBlank, err := field.add(w)
-	if isBlank {
-		w.line = w.line[:start]
-	}
-	return err
-}
-
-func (t *goType) addElements(w *rowWriter, header token) (isBlank bool, err error) {
-	kind := arrayToken
-	if t.kind == goMap {
-		kind = mapToken
-	}
-	if err := header.require(kind); err != nil && !header.isNil() {
-		return false, err
-	}
-	areAllBlank := true
-	element := func() error {
-		isBlank, err := t.elem.add(w)
-		areAllBlank = areAllBlank && isBlank
-		return err
-	}
-	if t.kind == goMap {
-		err = w.sorted(header.length, func(int) error { return w.entry(element) })
-	} else {
-		err = w.list("[", "]", header.length, func(int) error { return element() })
-	}
-	return header.length == 0 || t.kind == goArray && areAllBlank, err
-}
-
-// goKeyPunctuation matches all of a key's description but the types of its parts, as in {At:time,ID:[2]byte}.
-var goKeyPunctuation = regexp.MustCompile(`[^{},:]*:|[{},]`)
-
-// goKeyReaders returns a reader for each part of a key (design/tables.md#keys).
-func goKeyReaders(description string) (readers []keyReader, err error) {
-	signed := func(b []byte) int64 { return int64(binary.BigEndian.Uint64(b) ^ 1<<63) }
-	for part := range strings.FieldsSeq(goKeyPunctuation.ReplaceAllString(description, " ")) {
-		var read keyReader
-		length, element, _ := cutBrackets(part, "")
-		switch size, err := strconv.Atoi(length); {
-		case part == "string":
-			read = escapedKey(stringText)
-		case part == "time":
-			read = fixedKey(12, func(b []byte) string { return timeText(signed(b), binary.BigEndian.Uint32(b[8:])) })
-		case part == "bool":
-			read = fixedKey(1, func(b []byte) string { return strconv.FormatBool(b[0] != 0) })
-		case part == "float32":
-			read = goFloatKey(32)
-		case part == "float64":
-			read = goFloatKey(64)
-		case strings.HasPrefix(part, "int"):
-			read = fixedKey(8, func(b []byte) string { return strconv.FormatInt(signed(b), 10) })
-		case strings.HasPrefix(part, "uint"):
-			read = fixedKey(8, func(b []byte) string { return strconv.FormatUint(binary.BigEndian.Uint64(b), 10) })
-		case element == "byte" && err == nil && size >= 0:
-			read = fixedKey(size, bytesText)
-		default:
-			return nil, unknownTypeError(part)
-		}
-		readers = append(readers, read)
-	}
-	return readers, nil
+	return nil
 }

@@ -21,7 +21,7 @@ const (
 // A pythonTable is one table of a replicated class.
 type pythonTable struct {
 	path  string // the beginning of its lines
-	key   []keyReader
+	key   []keyPart
 	row   *pythonType
 	count uint64
 }
@@ -62,7 +62,7 @@ func (t *pythonTable) write(to io.Writer, records *bufio.Reader) error {
 		if record, err = records.ReadBytes(recordMark); err != nil && !errors.Is(err, io.EOF) {
 			return err
 		}
-		key, row, err := readKey(unescapeRecord(record), t.key)
+		key, row, err := readKey(w.style, unescapeRecord(record), t.key)
 		if err != nil {
 			return err
 		}

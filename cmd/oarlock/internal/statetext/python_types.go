@@ -2,13 +2,13 @@ package statetext
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"math/big"
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 )
 
 // fieldsSetName is the column in which a pydantic model has a bit for each column that was set explicitly.
@@ -18,6 +18,7 @@ const fieldsSetName = "PydanticFieldsSet__"
 type pythonShape struct {
 	kinds   map[string]string         // by path
 	columns map[string][]pythonColumn // by the path of their class, in their stored order
+	names   map[string]string         // as in wire.ClientRows; may be nil
 }
 
 type pythonColumn struct {
@@ -64,7 +65,7 @@ func readPythonTable(d *decoder) (*pythonTable, error) {
 	if t.count, err = d.number(); err != nil {
 		return nil, err
 	}
-	if t.key, err = pythonKeyReaders(shape.kinds[path]); err != nil {
+	if t.key, err = pythonKeyParts(shape.kinds[path]); err != nil {
 		return nil, err
 	}
 	return t, d.skip()
@@ -129,11 +130,18 @@ func (t *pythonType) add(w *rowWriter) error {
 }
 
 func (t *pythonType) addDeque(w *rowWriter, length int) error {
+	element := func(int) error { return t.inner("[]").add(w) }
+	if w.style.isJSON { // It has no place for the maximum length.
+		if err := w.skip(); err != nil {
+			return err
+		}
+		return w.list("[", "]", length-1, element)
+	}
 	w.add("deque(maxlen=")
 	if err := w.untyped(); err != nil {
 		return err
 	}
-	return w.list(", [", "])", length-1, func(int) error { return t.inner("[]").add(w) })
+	return w.list(", [", "])", length-1, element)
 }
 
 // addMember adds a value of a union, with the name of its class.
@@ -142,7 +150,11 @@ func (t *pythonType) addMember(w *rowWriter) error {
 	if err != nil {
 		return err
 	}
-	return w.list(name+"(", ")", 1, func(int) error { return t.inner("|" + name).add(w) })
+	opening, closing := name+"(", ")"
+	if w.style.isJSON {
+		opening, closing = "{"+w.style.label(name), "}"
+	}
+	return w.list(opening, closing, 1, func(int) error { return t.inner("|" + name).add(w) })
 }
 
 // addColumns adds an object, of which the row has the first columns.
@@ -159,8 +171,12 @@ func (t *pythonType) addColumns(w *rowWriter, stored int) error {
 			w.encoded.Reset(c.fallback)
 			defer func() { *w.encoded = row }()
 		}
-		w.add(fieldLabel(c.name))
-		if c.name == fieldsSetName && t.kind == "BaseModel" {
+		isFieldsSet := c.name == fieldsSetName && t.kind == "BaseModel"
+		if isFieldsSet && w.style.isJSON {
+			return w.skip()
+		}
+		w.add(w.style.label(cmp.Or(t.shape.names[t.path+"."+c.name], c.name)))
+		if isFieldsSet {
 			return addFieldsSet(w, columns)
 		}
 		return t.inner("." + c.name).add(w)
@@ -173,7 +189,7 @@ func addFieldsSet(w *rowWriter, columns []pythonColumn) error {
 	if err != nil {
 		return err
 	}
-	bits, isNumber := new(big.Int).SetString(simpleText(t.simple), 10)
+	bits, isNumber := new(big.Int).SetString(w.style.simple(t.simple), 10)
 	if t.kind == extensionToken { // There are more than 64 columns.
 		bits, isNumber = bigInteger(t.data, false), true
 	}
@@ -189,53 +205,4 @@ func addFieldsSet(w *rowWriter, columns []pythonColumn) error {
 	slices.Sort(names)
 	w.add("[" + strings.Join(names, ", ") + "]")
 	return nil
-}
-
-// pythonKeyReaders returns a reader for each part of a key, given a kind such as table[tuple[datetime,int]].
-func pythonKeyReaders(kind string) (readers []keyReader, err error) {
-	parts, _, isTable := cutBrackets(kind, "table")
-	if !isTable {
-		return nil, unknownTypeError(kind)
-	}
-	if inside, _, isTuple := cutBrackets(parts, "tuple"); isTuple {
-		parts = inside
-	}
-	for part := range strings.FieldsFuncSeq(parts, func(r rune) bool { return r == ',' }) {
-		read := pythonKeyParts[part]
-		if read == nil {
-			return nil, unknownTypeError(part)
-		}
-		readers = append(readers, read)
-	}
-	return readers, nil
-}
-
-var pythonKeyParts = map[string]keyReader{
-	"str":   escapedKey(stringText),
-	"bytes": escapedKey(bytesText),
-	"int":   integerKey((*big.Int).String),
-	"bool":  fixedKey(1, func(b []byte) string { return strconv.FormatBool(b[0] == 1) }),
-	"date": fixedKey(3, func(b []byte) string {
-		ordinal := int(b[0])<<16 | int(b[1])<<8 | int(b[2])
-		return time.Date(1, time.January, ordinal, 0, 0, 0, 0, time.UTC).Format(time.DateOnly)
-	}),
-	"datetime": integerKey(func(microseconds *big.Int) string {
-		t := time.UnixMicro(microseconds.Int64())
-		return timeText(t.Unix(), uint32(t.Nanosecond()))
-	}),
-	"UUID": fixedKey(16, func(b []byte) string { return fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:]) }),
-}
-
-// integerKey returns the reader of an int, whose first byte has its sign and its size.
-func integerKey(text func(*big.Int) string) keyReader {
-	return func(key []byte) (string, []byte, error) {
-		if len(key) == 0 {
-			return "", nil, errShortKey
-		}
-		size, isNegative := int(key[0])-0x80, key[0] < 0x80
-		if isNegative {
-			size = 0x7f - int(key[0])
-		}
-		return fixedKey(size, func(b []byte) string { return text(bigInteger(b, isNegative)) })(key[1:])
-	}
 }

@@ -2,7 +2,6 @@ package statetext
 
 import (
 	"bytes"
-	"encoding/binary"
 	"fmt"
 	"io"
 	"math"
@@ -10,7 +9,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 )
 
 // A rowWriter builds the line of one row. Unlike leafText, it gives different values different texts, also 1 and 1.0.
@@ -19,6 +17,8 @@ type rowWriter struct {
 	encoded *bytes.Reader // the decoder's input
 	line    []byte
 	depth   int
+	style   style
+	isInKey bool
 	// isPython means that maps have an order, and that one extension holds big integers. In Go, that extension belongs to
 	// the application.
 	isPython bool
@@ -79,10 +79,6 @@ func (w *rowWriter) list(opening, closing string, length int, element func(i int
 
 // sorted adds the entries of a map or a struct in the order of their texts. An entry may add nothing.
 func (w *rowWriter) sorted(length int, entry func(i int) error) error {
-	return w.sortedBy(strings.Compare, length, entry)
-}
-
-func (w *rowWriter) sortedBy(order func(a, b string) int, length int, entry func(i int) error) error {
 	var entries []string
 	start := len(w.line)
 	err := w.nested(length, func(i int) error {
@@ -93,7 +89,7 @@ func (w *rowWriter) sortedBy(order func(a, b string) int, length int, entry func
 		}
 		return err
 	})
-	slices.SortFunc(entries, order)
+	slices.Sort(entries)
 	w.add("{" + strings.Join(entries, ", ") + "}")
 	return err
 }
@@ -109,11 +105,29 @@ func (w *rowWriter) mapEntries(length int, value func() error) error {
 
 // entry adds the next key of a map, and then its value.
 func (w *rowWriter) entry(value func() error) error {
-	if err := w.untyped(); err != nil {
+	// Quoting doubles the backslashes of a key, so the keys of maps inside it must not be quoted too.
+	start, quotes := len(w.line), w.style.isJSON && !w.isInKey
+	if quotes {
+		w.isInKey = true
+	}
+	err := w.untyped()
+	if quotes {
+		w.isInKey = false
+		w.line = append(w.line[:start], jsonName(string(w.line[start:]))...)
+	}
+	if err != nil {
 		return err
 	}
 	w.add(": ")
 	return value()
+}
+
+// jsonName turns the JSON of a map's key into a string, unless it is one.
+func jsonName(key string) string {
+	if strings.HasPrefix(key, `"`) {
+		return key
+	}
+	return quoteJSON(key)
 }
 
 // untyped adds the next value, of which the schema has no description.
@@ -135,31 +149,18 @@ func (w *rowWriter) untypedFrom(t token) error {
 	case tagToken:
 		return errTag
 	case bytesToken:
-		w.add(bytesText(t.data))
+		w.add(w.style.bytes(t.data))
 	case extensionToken:
 		w.add(w.extensionText(t))
 	case simpleToken:
-		w.add(simpleText(t.simple))
+		w.add(w.style.simple(t.simple))
 	default:
-		w.add(stringText(t.data))
+		w.add(w.style.text(t.data))
 	}
 	return nil
 }
 
 func stringText(data []byte) string { return strconv.Quote(string(data)) }
-func bytesText(data []byte) string  { return "b" + stringText(data) }
-
-func simpleText(value any) string {
-	switch v := value.(type) {
-	case nil:
-		return "nil"
-	case float32:
-		return floatText(float64(v), 32)
-	case float64:
-		return floatText(v, 64)
-	}
-	return fmt.Sprint(value)
-}
 
 // floatText never returns the text of an integer.
 func floatText(f float64, bits int) string {
@@ -174,27 +175,21 @@ func floatText(f float64, bits int) string {
 	return text
 }
 
-const (
-	bigIntegerExtension = 0
-	timeExtension       = -1
-)
+const bigIntegerExtension = 0
 
 func (w *rowWriter) extensionText(t token) string {
-	switch b := t.data; {
+	switch date, isTime := timestampText(t); {
+	case isTime:
+		return w.style.word(date)
 	case t.extension == bigIntegerExtension && w.isPython:
-		return bigInteger(b, len(b) > 0 && b[0] >= 0x80).String()
-	case t.extension != timeExtension:
-	case len(b) == 4:
-		return timeText(int64(binary.BigEndian.Uint32(b)), 0)
-	case len(b) == 8:
-		const secondsBits = 34
-		both := binary.BigEndian.Uint64(b)
-		return timeText(int64(both&(1<<secondsBits-1)), uint32(both>>secondsBits))
-	case len(b) == 12:
-		return timeText(int64(binary.BigEndian.Uint64(b[4:])), binary.BigEndian.Uint32(b))
+		return bigInteger(t.data, len(t.data) > 0 && t.data[0] >= 0x80).String()
+	case w.style.isJSON:
+		return fmt.Sprintf(`{"extension": %d, "hex": "%x"}`, t.extension, t.data)
 	}
-	return leafText(t)
+	return rawExtensionText(t)
 }
+
+func rawExtensionText(t token) string { return fmt.Sprintf("extension %d %q", t.extension, t.data) }
 
 // bigInteger decodes big-endian bytes in two's complement.
 func bigInteger(data []byte, isNegative bool) *big.Int {
@@ -203,17 +198,4 @@ func bigInteger(data []byte, isNegative bool) *big.Int {
 		n.Sub(n, new(big.Int).Lsh(big.NewInt(1), 8*uint(len(data))))
 	}
 	return n
-}
-
-// These are the Unix times at which the years 1 and 10000 begin.
-const (
-	firstSecond = -62135596800
-	endSecond   = 253402300800
-)
-
-func timeText(seconds int64, nanos uint32) string {
-	if hasDate := seconds >= firstSecond && seconds < endSecond && nanos < 1e9; !hasDate {
-		return fmt.Sprintf("time(%d, %d)", seconds, nanos)
-	}
-	return time.Unix(seconds, int64(nanos)).UTC().Format(time.RFC3339Nano)
 }

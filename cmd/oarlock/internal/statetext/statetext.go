@@ -1,5 +1,6 @@
 // Package statetext turns the snapshot of a state machine into lines of the form "PATH = VALUE", so that diff shows where
-// two states differ (design/operations.md#states-as-text). It needs no code of the application.
+// two states differ (design/operations.md#states-as-text). It also turns single rows and commands into JSON. It needs no
+// code of the application.
 package statetext
 
 import (
@@ -23,8 +24,8 @@ const root = "state"
 var itemLimits = items.Limits{KeyBytesMax: math.MaxInt32, ValueBytesMax: math.MaxInt32}
 
 // Write writes the text of a state. It makes one write for each line, and holds only one row or value in memory. After an
-// error, the text is incomplete.
-func Write(to io.Writer, state *io.SectionReader) error {
+// error, the text is incomplete. The state's active schema, which may be nil, names the fields of protobuf messages.
+func Write(to io.Writer, state *io.SectionReader, schema []string) error {
 	state, err := withoutGoLevel(state)
 	if err != nil {
 		return err
@@ -35,7 +36,7 @@ func Write(to io.Writer, state *io.SectionReader) error {
 	case err != nil && !errors.Is(err, io.EOF):
 		return err
 	case bytes.HasPrefix(start, []byte(goMark)):
-		return writeGoState(to, state)
+		return writeGoState(to, state, namesIn(schema))
 	case bytes.HasPrefix(start, []byte(pythonMark)):
 		return writePythonState(to, from)
 	case bytes.HasPrefix(start, []byte(items.SnapshotStart)):

@@ -102,7 +102,7 @@ func TestEveryTruncationAndEveryChangedByteIsAnError(t *testing.T) {
 		}
 		for _, other := range damaged {
 			if !isMessagePack(t, other) { // The first byte of a store is the number 1.
-				require.Error(t, Write(io.Discard, opened(other)), "%q", other)
+				require.Error(t, Write(io.Discard, opened(other), nil), "%q", other)
 			}
 		}
 	}
@@ -111,7 +111,7 @@ func TestEveryTruncationAndEveryChangedByteIsAnError(t *testing.T) {
 func TestTablesOfANewerReleaseAreAnErrorWithAdvice(t *testing.T) {
 	for mark, state := range map[string][]byte{goMark: goExample(t), pythonMark: pythonExample(t)} {
 		state[len(mark)]++
-		require.ErrorContains(t, Write(io.Discard, opened(state)), "have format 2; use a newer release")
+		require.ErrorContains(t, Write(io.Discard, opened(state), nil), "have format 2; use a newer release")
 	}
 }
 
@@ -176,7 +176,7 @@ func TestNonsenseWithCorrectChecksumsCausesNoPanic(t *testing.T) {
 	goState, pythonState, outcomes := goExample(t), pythonExample(t), map[[2]bool]int{}
 	for range 3000 {
 		for i, state := range [][]byte{editGo(t, goState, edit), editPython(t, pythonState, edit)} {
-			err := Write(io.Discard, opened(state))
+			err := Write(io.Discard, opened(state), nil)
 			require.NotErrorIs(t, err, ErrOtherFormat)
 			outcomes[[2]bool{i == 0, err == nil}]++
 		}
@@ -205,7 +205,7 @@ func TestFailedWriteOfAnyLineIsReported(t *testing.T) {
 					return &os.PathError{Op: "write", Path: "a.txt", Err: syscall.ENOSPC}
 				}
 				return nil
-			}), opened(state))
+			}), opened(state), nil)
 			require.EqualError(t, err, "write a.txt: "+syscall.ENOSPC.Error())
 		}
 	}
@@ -244,7 +244,7 @@ func TestMemoryDoesNotGrowWithTheNumberOfRows(t *testing.T) {
 				require.Less(t, liveBytes()-before, len(state)/8)
 			}
 			return nil
-		}), opened(state)))
+		}), opened(state), nil))
 		require.GreaterOrEqual(t, lines, count)
 	}
 	runtime.KeepAlive([]any{all, records, python}) // Freeing these would hide growth.

@@ -58,7 +58,13 @@ func leafText(t token) string {
 	case mapToken:
 		return "{}"
 	case extensionToken:
-		return fmt.Sprintf("extension %d %q", t.extension, t.data)
+		if date, isTime := timestampText(t); isTime {
+			return date
+		}
+		if date, isTime := zonedTimeText(t); isTime {
+			return date
+		}
+		return rawExtensionText(t)
 	case simpleToken:
 		return fmt.Sprint(t.simple)
 	}

@@ -24,9 +24,9 @@ func isMessagePack(t *testing.T, state []byte) bool {
 	return is
 }
 
-func textOf(state []byte) (string, error) {
+func textOf(state []byte, schema ...string) (string, error) {
 	var text strings.Builder
-	err := Write(&text, opened(state))
+	err := Write(&text, opened(state), schema)
 	return text.String(), err
 }
 
@@ -44,7 +44,7 @@ state["Accounts"][1, 2][1] = "\xff"
 state["Accounts"][1, 2][2] = -0.1
 state["Accounts"][1, 2][3] = <nil>
 state["Empty"] = []
-state["At"] = extension -1 "\x00\x00\x00\x01"
+state["At"] = 1970-01-01T00:00:01Z
 `, text)
 	require.True(t, isMessagePack(t, state))
 
@@ -103,12 +103,12 @@ func TestChangeOfOneValueChangesOneLineOfTheStateAsText(t *testing.T) {
 }
 
 func TestPythonKeyWithADateAndABoolHasAText(t *testing.T) {
-	readers, err := pythonKeyReaders("table[tuple[date,bool,date,bool]]")
+	readers, err := pythonKeyParts("table[tuple[date,bool,date,bool]]")
 	require.NoError(t, err)
 	key := []byte("\x00\x00\x01\x00\x37\xb9\xdb\x01")
 	for i, want := range []string{"0001-01-01", "false", "9999-12-31", "true"} {
 		var text string
-		text, key, err = readers[i](key)
+		text, key, err = readers[i].read(style{}, key)
 		require.NoError(t, err)
 		require.Equal(t, want, text)
 	}

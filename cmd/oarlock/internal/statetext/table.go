@@ -1,0 +1,160 @@
+package statetext
+
+import (
+	"bytes"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/oarlock/oarlock/internal/wire"
+)
+
+// A Table turns the keys and rows of one page into JSON, and encodes the keys that a user has typed. Replicas number their
+// columns differently, so it cannot read the rows of another page. It is not safe for concurrent use.
+type Table struct {
+	key    []keyPart
+	addRow func(*rowWriter) error
+	writer *rowWriter
+}
+
+var errNotOneTable = errors.New("they do not describe exactly one table")
+
+// NewTable reads the types in a server's response.
+func NewTable(page *wire.ClientRows) (*Table, error) {
+	t, d := &Table{writer: newRowWriter()}, newDecoder(bytes.NewReader(page.Types))
+	t.writer.style = jsonStyle
+	var err error
+	switch page.Format {
+	case wire.RowsOfGo:
+		err = t.readGoTypes(d, page.Names)
+	case wire.RowsOfPython:
+		err = t.readPythonTypes(d, page.Names)
+	default:
+		err = unknownTypeError(page.Format)
+	}
+	return t, partError("the types of the rows", err)
+}
+
+func (t *Table) readGoTypes(d *decoder, names map[string]string) error {
+	tables, err := readGoTables(d, names)
+	if err != nil {
+		return err
+	}
+	if len(tables) != 1 {
+		return errNotOneTable
+	}
+	only := slices.Collect(maps.Values(tables))[0]
+	t.key, t.addRow = only.key, only.addRow
+	return nil
+}
+
+func (t *Table) readPythonTypes(d *decoder, names map[string]string) error {
+	tables, err := readPythonTables(d)
+	if err != nil {
+		return err
+	}
+	if len(tables) != 1 {
+		return errNotOneTable
+	}
+	tables[0].row.shape.names = names
+	t.key, t.addRow, t.writer.isPython = tables[0].key, tables[0].row.add, true
+	return nil
+}
+
+// KeyJSON returns a key, or an array if it has several parts.
+func (t *Table) KeyJSON(key []byte) (string, error) {
+	texts, rest, err := readKey(jsonStyle, key, t.key)
+	switch {
+	case err != nil:
+		return "", err
+	case len(rest) > 0:
+		return "", errLongKey
+	case len(texts) == 1:
+		return texts[0], nil
+	}
+	return "[" + strings.Join(texts, ", ") + "]", nil
+}
+
+// RowJSON returns a row.
+func (t *Table) RowJSON(row []byte) (string, error) {
+	w := t.writer
+	w.encoded.Reset(row)
+	w.line = w.line[:0]
+	if err := t.addRow(w); err != nil {
+		return "", err
+	}
+	return string(w.line), w.finish()
+}
+
+// EncodeKey encodes the first parts of a key, and reports whether those are all. Each word is the plain text of a part, or
+// JSON as KeyJSON returns it.
+func (t *Table) EncodeKey(words ...string) (key []byte, isWhole bool, err error) {
+	parts, err := t.splitKey(words)
+	if err != nil {
+		return nil, false, err
+	}
+	key, err = t.encodeParts(parts)
+	return key, len(parts) == len(t.key), err
+}
+
+// EncodePrefix is like EncodeKey, but the last of the given parts may be the beginning of a string or of bytes.
+func (t *Table) EncodePrefix(word string) ([]byte, error) {
+	parts, err := t.splitKey([]string{word})
+	if err != nil {
+		return nil, err
+	}
+	last := len(parts) - 1
+	if last < 0 || t.key[last].encodePrefix == nil {
+		return t.encodeParts(parts)
+	}
+	key, err := t.encodeParts(parts[:last])
+	return append(key, t.key[last].encodePrefix(parts[last])...), err
+}
+
+func (t *Table) encodeParts(parts []string) (key []byte, err error) {
+	for i, word := range parts {
+		encoded, ok := t.key[i].encode(word)
+		if !ok {
+			return nil, fmt.Errorf("%q is not %s, which the table has in part %d of its keys", word, t.key[i].wanted, i+1)
+		}
+		key = append(key, encoded...)
+	}
+	return key, nil
+}
+
+// splitKey returns the plain text of each part in the words.
+func (t *Table) splitKey(words []string) (parts []string, err error) {
+	for _, word := range words {
+		var elements []json.RawMessage
+		if isArray := len(t.key) != 1 && strings.HasPrefix(word, "[") && json.Unmarshal([]byte(word), &elements) == nil; !isArray {
+			elements = []json.RawMessage{[]byte(word)}
+		}
+		for _, element := range elements {
+			parts = append(parts, plainPart(element))
+		}
+	}
+	if len(parts) > len(t.key) {
+		return nil, fmt.Errorf("the key has %d parts, but the table's keys have %d", len(parts), len(t.key))
+	}
+	return parts, nil
+}
+
+// plainPart returns the content of a string or of bytes in JSON, and any other word as it is.
+func plainPart(word []byte) string {
+	var text string
+	if bytes.HasPrefix(word, []byte(`"`)) && json.Unmarshal(word, &text) == nil {
+		return text
+	}
+	var object map[string]string
+	if json.Unmarshal(word, &object) == nil && len(object) == 1 {
+		digits, found := object["hex"]
+		if data, err := hex.DecodeString(digits); found && err == nil {
+			return string(data)
+		}
+	}
+	return string(word)
+}
