@@ -52,10 +52,21 @@ func (c *cells[K, V]) decodeRow(t *table, data []byte) (row V) {
 
 // A shortcut lets the decoder set a field of a row without protoreflect, or without any reflection.
 type shortcut struct {
-	index  int          // in the Go struct
-	node   *node        // has the Go types of the field; nil if there is no shortcut
-	simple *simpleField // nil unless the field is a scalar
+	index  int   // in the Go struct
+	node   *node // has the Go types of the field; nil if there is no shortcut
+	direct directType
+	simple simpleField // its offset serves every directType
 }
+
+// A directType needs no reflection. It is no function, because calling one would move every decoder to the heap.
+type directType int
+
+const (
+	notDirect directType = iota
+	directScalar
+	directStringList
+	directStringMap
+)
 
 // shortcutTo returns the shortcut to a field of the struct or message n.
 func (n *node) shortcutTo(f *field) (s shortcut) {
@@ -64,10 +75,82 @@ func (n *node) shortcutTo(f *field) (s shortcut) {
 	} else if len(f.index) == 1 {
 		s = shortcut{index: f.index[0], node: f.node}
 	}
-	if s.node != nil && s.node.isSimple() && !s.node.any() {
-		s.simple = &simpleField{kind: s.node.kind, offset: n.typ.Field(s.index).Offset, size: s.node.typ.Size()}
+	if s.node != nil {
+		s.direct, s.simple = s.node.directType(), simpleField{kind: s.node.kind, offset: n.typ.Field(s.index).Offset, size: s.node.typ.Size()}
 	}
 	return s
+}
+
+func (n *node) directType() directType {
+	switch hasStrings := n.elem != nil && n.elem.typ == stringType; {
+	case n.any():
+	case n.isSimple():
+		return directScalar
+	case hasStrings && n.kind == reflect.Slice:
+		return directStringList
+	case hasStrings && n.kind == reflect.Map && n.key.typ == stringType:
+		return directStringMap
+	}
+	return notDirect
+}
+
+// read sets a field with a directType in the addressable struct v. If it returns false, the general code must decode the value.
+func (s *shortcut) read(r *reader, v reflect.Value) bool {
+	switch p := unsafe.Add(unsafe.Pointer(v.UnsafeAddr()), s.simple.offset); s.direct {
+	case directStringList:
+		return r.stringList((*[]string)(p))
+	case directStringMap:
+		return r.stringMap((*map[string]string)(p))
+	default:
+		return s.simple.read(r, p, false)
+	}
+}
+
+func (r *reader) stringList(into *[]string) bool {
+	length, ok := r.containerLength(isArray)
+	if !ok {
+		return false
+	}
+	list := make([]string, length)
+	for i := range list {
+		if list[i], ok = r.string(); !ok {
+			return false
+		}
+	}
+	*into = list
+	return true
+}
+
+func (r *reader) stringMap(into *map[string]string) bool {
+	length, ok := r.containerLength(isMap)
+	if !ok {
+		return false
+	}
+	entries := make(map[string]string, length/2)
+	for range length / 2 {
+		key, hasKey := r.string()
+		value, hasValue := r.string()
+		if !hasKey || !hasValue {
+			return false
+		}
+		entries[key] = value
+	}
+	*into = entries
+	return true
+}
+
+// containerLength returns the number of values in the next array or map, if it has that kind and can be complete.
+func (r *reader) containerLength(hasKind func(code byte) bool) (length int64, ok bool) {
+	if r.remaining() == 0 || !hasKind(r.data[r.at]) {
+		return 0, false
+	}
+	length, err := r.skipToken()
+	return length, err == nil && length <= r.remaining()
+}
+
+func (r *reader) string() (text string, ok bool) {
+	b, err := r.bytes()
+	return r.stringOf(b), err == nil
 }
 
 // shortcutInMessage finds the field by the number in its tag. A oneof has no such tag, and the opaque API exports no field.
@@ -136,12 +219,12 @@ func (d *decoder) numberedFields(n *node, v reflect.Value, length int64) error {
 // rowField decodes a field of the struct or message v.
 func (d *decoder) rowField(f *field, v reflect.Value) error {
 	s := &f.inRow.shortcut
-	if s.simple != nil {
+	if s.direct != notDirect {
 		start := d.at
-		if s.simple.read(&d.reader, unsafe.Add(v.Addr().UnsafePointer(), s.simple.offset), false) {
+		if s.read(&d.reader, v) {
 			return nil
 		}
-		d.at = start // The general code explains the failure.
+		d.at = start
 	}
 	switch {
 	case s.node != nil:

@@ -69,7 +69,8 @@ func TestShortcutsDecodeWhatReflectionDecodes(t *testing.T) {
 	if testing.Short() {
 		count = 40
 	}
-	leaves := append(slices.Clone(rowLeaves), reflect.TypeFor[bough](), reflect.TypeFor[*pb.Tree](), reflect.TypeFor[*structpb.Struct]())
+	leaves := append(slices.Clone(rowLeaves), reflect.TypeFor[bough](), reflect.TypeFor[*pb.Tree](), reflect.TypeFor[*structpb.Struct](),
+		reflect.TypeFor[*pb.Device](), reflect.TypeFor[[]string](), reflect.TypeFor[map[string]string]())
 	for range count {
 		row := randomRowType(r, leaves, r.IntN(3))
 		table, _ := randomTable(r, row)
