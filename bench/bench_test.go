@@ -42,6 +42,7 @@ func TestEveryLibraryIsMeasured(t *testing.T) {
 		"groups -systems oarlock,dragonboat",
 		"pauses -systems map,disk -records 10",
 		"records -records 100",
+		"rows -records 100",
 		"fleet -systems table -records 10 -turn 10ms",
 		"upkeep -rows backup,space -records 10 -rounds 1",
 	} {
@@ -335,6 +336,7 @@ func TestWholeRunStaysWithinFortyFiveMinutes(t *testing.T) {
 	once := map[string]time.Duration{
 		"pauses": 600 * time.Second, "crashes": 80 * time.Second, "crowd": 60 * time.Second, "records": 70 * time.Second,
 		"idle": 45 * time.Second, "state": 190 * time.Second, "slow": 190 * time.Second, "join": 110 * time.Second,
+		"rows": 70 * time.Second,
 	}
 	sum := 70 * time.Second // to check the builds, to fill the fleets, and to create the baseline's large files
 	for _, of := range tables {

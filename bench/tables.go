@@ -237,6 +237,7 @@ var tables = []table{
 	{name: "crashes", once: measureCrashes, rows: crashRows, paired: true},
 	{name: "crowd", once: measureCrowd},
 	{name: "records", once: measureRecords, systems: goFleets},
+	{name: "rows", once: measureTableRows, rows: rowsOperations, paired: true},
 	{name: "idle", once: measureIdleShards},
 	{name: "state", once: measureState, rows: stateRows, paired: true, page: pythonPage},
 	{name: "slow", once: measureSlow, rows: slowRows, systems: slowSystems},

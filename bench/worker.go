@@ -38,6 +38,7 @@ type job struct {
 	Upgraded          bool               // the fleet's second release runs
 	Table, Disk       bool               // the fleet is in a table, and that is on disk
 	Indexes           int                // of the shop
+	Messages, Memdb   bool               // the rows are protobuf messages; they are in go-memdb
 	Backup            string             // the file from which the shop starts
 }
 
@@ -88,6 +89,8 @@ func runWorker(argument string) error {
 		return j.walkFleet()
 	case "shop":
 		return j.serveShop()
+	case "rows":
+		return j.serveRows()
 	}
 	t, err := j.open()
 	if err != nil {
