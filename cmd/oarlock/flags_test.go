@@ -25,7 +25,7 @@ import (
 // dry-run if it destroys data, and group if it can work on one group.
 var commandKinds = map[string]string{
 	// These run until they are stopped, or ask no server.
-	"":                   "node, cluster, demo grow, demo recover, demo restart, demo shards, certs, version",
+	"":                   "node, cluster, demo grow, demo recover, demo restart, demo shards, certs, secret, version",
 	"json dry-run group": "archive",
 	// repair keeps the old store, and kv export prints nothing but JSON.
 	"timeout":         "bootstrap, lock, kv put, kv append, kv cas, kv export",
