@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/typed"
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
@@ -18,7 +19,7 @@ import (
 const (
 	// batchedReadersMin is the number of calls in flight from which a batch saves more than its goroutine costs.
 	batchedReadersMin = 64
-	// readBatchTimeMax is how long a batch's query may begin functions. Commands wait for it, and a function may hang.
+	// readBatchTimeMax is how long a batch's query may begin functions. Commands may wait for it, and a function may hang.
 	readBatchTimeMax = 5 * time.Millisecond
 	// readBatchPause is how long no batch forms after one has taken too long, because its remaining calls needed a second round.
 	readBatchPause = time.Second
@@ -115,7 +116,7 @@ func (m *modelMachine[S, C, R]) sendBatch(ctx context.Context, node *Node, batch
 	m.batches.open = nil
 	m.batches.mu.Unlock()
 
-	query := &localRead[S]{read: func(state S) error { return m.runBatch(node, batch, state) }}
+	query := &localRead{read: func(state *typed.State) error { return m.runBatch(node, batch, state) }}
 	query.isBesideShards = node.runsAsShard(m.model)
 	m.model.reads.add(query)
 	err := node.node.QueryOnce(ctx, query.key[:]) // The calls retry by themselves, so that their errors name the refusal.
@@ -131,7 +132,7 @@ func (m *modelMachine[S, C, R]) sendBatch(ctx context.Context, node *Node, batch
 }
 
 // runBatch runs in the batch's query. Each call returns as soon as its own function has, even if the next one hangs.
-func (m *modelMachine[S, C, R]) runBatch(node *Node, batch *readBatch[S], state S) error {
+func (m *modelMachine[S, C, R]) runBatch(node *Node, batch *readBatch[S], state *typed.State) error {
 	overtime := time.AfterFunc(readBatchTimeMax, func() {
 		m.batches.paused.Store(true)
 		time.AfterFunc(readBatchPause, func() { m.batches.paused.Store(false) })
@@ -148,7 +149,7 @@ func (m *modelMachine[S, C, R]) runBatch(node *Node, batch *readBatch[S], state 
 		}
 		call := batch.calls[i]
 		batch.failed = call // This stays if the function panics.
-		if err := m.state.UseTables(false, func() error { return call.run(state) }); err != nil {
+		if err := state.UseTables(false, func() error { return call.run(state.Read().(S)) }); err != nil {
 			return err
 		}
 		batch.failed = nil

@@ -3,6 +3,9 @@ package oarlock
 import (
 	"errors"
 	"fmt"
+	"sync"
+
+	"github.com/oarlock/oarlock/internal/typed"
 )
 
 // A program with shards often runs the same model in group 1, and leaves that group empty. Model.Read and Model.Wait would
@@ -20,33 +23,49 @@ const (
 var errMissesShards = errors.New("this model runs in shards, but Model.Read and Model.Wait see only group 1, which is empty: " +
 	"ask a shard with a query from NewQuery; to read the empty group 1, pass the node to such a query")
 
-// requireUsed returns errMissesShards if the group has executed no command. After a restore, the state is the only evidence.
-func (m *modelMachine[S, C, R]) requireUsed() error {
-	if m.use == groupRestored {
-		empty, err := m.emptyStateHash()
+// requireUsed returns errMissesShards if the group has executed no command.
+func (m *modelMachine[S, C, R]) requireUsed() error { return m.useCheck()() }
+
+// useCheck returns requireUsed for the current state, as a function for any goroutine.
+func (m *modelMachine[S, C, R]) useCheck() func() error {
+	switch {
+	case m.use == groupUsed:
+		return acceptUse
+	case m.use == groupUnused:
+		return refuseUse
+	case m.restoredCheck == nil:
+		m.restoredCheck = sync.OnceValue(m.comparisonWithEmpty())
+	}
+	return m.restoredCheck
+}
+
+func acceptUse() error { return nil }
+func refuseUse() error { return errMissesShards }
+
+// comparisonWithEmpty is the useCheck after a restore, when the state is the only evidence. It compares the state's hash with
+// the one that it would have without any command, in the active schema and version.
+func (m *modelMachine[S, C, R]) comparisonWithEmpty() func() error {
+	hash, newEmpty, active := m.state.Hash(), m.state.EmptyMaker(), m.active
+	return func() error {
+		empty, err := m.model.emptyStateHash(newEmpty, active)
 		if err != nil {
 			return fmt.Errorf("cannot compare group 1 with the empty state: %w", err)
 		}
-		m.use = groupUsed
-		if m.state.Hash() == empty {
-			m.use = groupUnused
+		if hash == empty {
+			return errMissesShards
 		}
+		return nil
 	}
-	if m.use == groupUnused {
-		return errMissesShards
-	}
-	return nil
 }
 
-// emptyStateHash returns the hash that the state would have without any command, in the active schema and version.
-func (m *modelMachine[S, C, R]) emptyStateHash() (uint64, error) {
-	state, err := m.state.NewEmpty()
+func (m *Model[S, C, R]) emptyStateHash(newEmpty func() (*typed.State, error), version uint64) (uint64, error) {
+	state, err := newEmpty()
 	if err != nil {
 		return 0, err
 	}
-	empty := &modelMachine[S, C, R]{model: m.model, state: state}
+	empty := &modelMachine[S, C, R]{model: m, state: state}
 	defer state.DropTables()
-	for to := m.model.core.lowest + 1; to <= min(m.active, m.model.core.highest()); to++ {
+	for to := m.core.lowest + 1; to <= min(version, m.core.highest()); to++ {
 		if err := empty.migrate(to, Entry{}); err != nil {
 			return 0, err
 		}

@@ -8,6 +8,7 @@ import (
 	mathrand "math/rand/v2"
 	"sync"
 
+	"github.com/oarlock/oarlock/internal/typed"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/statemachine"
 )
@@ -21,9 +22,11 @@ type Topics = statemachine.Topics
 // one of the topics has changed. Without topics, it does so after every batch of commands.
 func NotYet(topics ...string) error { return statemachine.NotYet(topics...) }
 
-// Read calls the given function with the node's state. Consistency works as in Node.Query. Commands are blocked while the
-// function runs. Copy the data you need; do not modify the state or keep references to it. The function must not call
-// Propose, Query or Read: such a call deadlocks, and the node reports it as a problem.
+// Read calls the given function with the node's state. Consistency works as in Node.Query. Copy the data you need; do not
+// modify the state or keep references to it. The function must not call Propose, Query or Read: such a call can deadlock.
+//
+// The function sees the state of one moment, and runs beside commands and other queries. So lock the variables that it shares
+// with those. But if the state has a map, a slice or a pointer outside its tables, commands and other queries wait for it.
 //
 // The function never runs after Read has returned. If ctx is done while the function is running, Read waits for it.
 // The error matches ErrBehind if this node's state machine is stuck or quarantined, or if its disk is full.
@@ -41,8 +44,8 @@ func (m *Model[S, C, R]) Read(ctx context.Context, node *Node, read func(state S
 			return err
 		}
 	}
-	return m.reads.run(ctx, node, node.runsAsShard(m), consistency, func(state S) error {
-		read(state)
+	return m.reads.run(ctx, node, node.runsAsShard(m), consistency, func(state *typed.State) error {
+		read(state.Read().(S))
 		return nil
 	})
 }
@@ -52,8 +55,8 @@ func (m *Model[S, C, R]) Read(ctx context.Context, node *Node, read func(state S
 // commands may go unnoticed, so wait for something that lasts, such as a version number above one that you have seen.
 func (m *Model[S, C, R]) Wait(ctx context.Context, node *Node, ready func(state S) bool, topics ...string) error {
 	notYet := NotYet(topics...)
-	return m.reads.run(ctx, node, node.runsAsShard(m), nil, func(state S) error {
-		if ready(state) {
+	return m.reads.run(ctx, node, node.runsAsShard(m), nil, func(state *typed.State) error {
+		if ready(state.Read().(S)) {
 			return nil
 		}
 		return notYet
@@ -62,9 +65,9 @@ func (m *Model[S, C, R]) Wait(ctx context.Context, node *Node, ready func(state 
 
 // localReads holds the callbacks of pending Read and Wait calls, each under a random key that a remote client cannot
 // guess. The call sends the key as an ordinary query, so it works even if another state machine wraps the model's.
-type localReads[S any] struct {
+type localReads struct {
 	mu      sync.Mutex // guards the next two fields, which the first call sets
-	pending map[readKey]*localRead[S]
+	pending map[readKey]*localRead
 	random  *mathrand.ChaCha8 // cryptographically strong, and much cheaper than the system's generator
 }
 
@@ -75,16 +78,16 @@ type readKey [len(localReadMark) + 16]byte
 // it cannot collide with a real one.
 const localReadMark = "\xc1\xa0local"
 
-type localRead[S any] struct {
+type localRead struct {
 	key  readKey
-	mu   sync.Mutex    // held while read runs, because it may write to the caller's variables
-	read func(S) error // the callback; nil once it has succeeded, or Read or Wait has returned
+	mu   sync.Mutex               // held while read runs, because it may write to the caller's variables
+	read func(*typed.State) error // the callback; nil once it has succeeded, or Read or Wait has returned
 
 	isBesideShards bool // the node also runs the model as a shard, which the call does not reach
 }
 
-func (l *localReads[S]) run(ctx context.Context, node *Node, isBesideShards bool, consistency []Consistency, read func(S) error) error {
-	r := &localRead[S]{read: read, isBesideShards: isBesideShards}
+func (l *localReads) run(ctx context.Context, node *Node, isBesideShards bool, consistency []Consistency, read func(*typed.State) error) error {
+	r := &localRead{read: read, isBesideShards: isBesideShards}
 	l.add(r)
 	defer l.end(r)
 	if _, err := node.Query(ctx, r.key[:], consistency...); err != nil {
@@ -100,13 +103,13 @@ func (l *localReads[S]) run(ctx context.Context, node *Node, isBesideShards bool
 
 // add gives a call a new key. No key is used twice: the query of a cancelled call may still be queued, and would run the
 // next callback before its read is confirmed.
-func (l *localReads[S]) add(r *localRead[S]) {
+func (l *localReads) add(r *localRead) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.pending == nil {
 		var seed [32]byte
 		_, _ = rand.Read(seed[:]) // rand.Read never fails.
-		l.pending = make(map[readKey]*localRead[S])
+		l.pending = make(map[readKey]*localRead)
 		l.random = mathrand.NewChaCha8(seed)
 	}
 	_, _ = l.random.Read(r.key[copy(r.key[:], localReadMark):]) // This never fails either.
@@ -114,14 +117,14 @@ func (l *localReads[S]) add(r *localRead[S]) {
 }
 
 // end waits for a call's callback if it is running, and ensures that it never runs afterwards.
-func (l *localReads[S]) end(r *localRead[S]) {
+func (l *localReads) end(r *localRead) {
 	l.remove(r)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.read = nil
 }
 
-func (l *localReads[S]) remove(r *localRead[S]) {
+func (l *localReads) remove(r *localRead) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.pending, r.key)
@@ -131,7 +134,7 @@ var errOtherModel = fmt.Errorf("%w: the node does not run this Model: call the M
 
 // answer runs the Read or Wait callback whose key is query. local is false if the query does not come from Read or Wait.
 // requireUsed may refuse a call that would miss shards.
-func (l *localReads[S]) answer(query []byte, state S, requireUsed func() error) (local bool, err error) {
+func (l *localReads) answer(query []byte, state *typed.State, requireUsed func() error) (local bool, err error) {
 	if len(query) != len(readKey{}) || string(query[:len(localReadMark)]) != localReadMark {
 		return false, nil
 	}

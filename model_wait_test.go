@@ -4,25 +4,29 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/typed"
 )
 
 func TestLateQueryOfAFinishedReadRunsNoOtherCallback(t *testing.T) {
-	var reads localReads[int]
+	var reads localReads
 	var keys []readKey
-	for call := range 50 {
-		var seen []int
-		r := &localRead[int]{read: func(state int) error {
+	states := make([]typed.State, 50)
+	for call := range states {
+		var seen []*typed.State
+		r := &localRead{read: func(state *typed.State) error {
 			seen = append(seen, state)
 			return nil
 		}}
 		reads.add(r)
 		keys = append(keys, r.key)
-		for state, key := range keys {
-			local, err := reads.answer(key[:], state, nil)
+		for i, key := range keys {
+			local, err := reads.answer(key[:], &states[i], nil)
 			require.NoError(t, err)
 			require.True(t, local)
 		}
-		require.Equal(t, []int{call}, seen)
+		require.Len(t, seen, 1)
+		require.Same(t, &states[call], seen[0])
 		reads.remove(r)
 	}
 	require.Empty(t, reads.pending)

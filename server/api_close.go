@@ -210,6 +210,9 @@ func describeRunningJobs(groups []*group) []error {
 				all = append(all, selfWaitError(g.id, call))
 			}
 		}
+		if g.applyQueue.views.isRunning() {
+			all = append(all, fmt.Errorf("a query of group %d has not returned", g.id))
+		}
 		if g.snapshotQueue.isRunning() || g.sendJobs.Load() > 0 {
 			all = append(all, fmt.Errorf("a snapshot of group %d is still being written", g.id))
 		}

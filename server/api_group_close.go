@@ -151,6 +151,7 @@ func (s *Server) awaitJobs(ctx context.Context, g *group) error {
 // hasUnfinishedJobs reports whether a job other than a snapshot's download may still use the state machine or the storage.
 func (g *group) hasUnfinishedJobs() bool {
 	queueRuns := g.applyQueue.isRunning() || g.queryQueue.isRunning() || g.snapshotQueue.isRunning()
+	queueRuns = queueRuns || g.applyQueue.views.isRunning() // Only the apply queue starts those goroutines.
 	return queueRuns || g.sendJobs.Load() > 0 || g.savesPending.Load() > 0
 }
 

@@ -62,7 +62,7 @@ type Options struct {
 	// Answering, if not nil, is called twice for each batch of commands or queries: Answering(group, true) before the
 	// batch is executed, and Answering(group, false) after the batch's calls have completed. It runs on the goroutine
 	// that executes the batch. Use it to collect a batch's results and forward them together. Some calls, such as
-	// rejected requests, complete outside any batch.
+	// rejected requests and a model's queries that run beside commands, complete outside any batch.
 	Answering func(group raft.GroupID, begins bool)
 	// SharedSettings has the settings that should be the same on all servers, by their keys in package config. The server
 	// compares them with those that the default group's leader has too. A difference is a problem if the key begins with

@@ -2,6 +2,7 @@ package server
 
 import (
 	"cmp"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -33,22 +34,48 @@ type trialNotice struct {
 // trialID identifies a blocked query among those of one server, in all its process runs.
 type trialID uint64
 
-// trialFactor is how many times longer than its trial a query may take. It allows for unequal servers.
-const trialFactor = 4
+const (
+	// trialFactor is how many times longer than its trial a query may take. It allows for unequal servers.
+	trialFactor = 4
+	// viewTrialFactor is trialFactor for a query on a view, which may also share its processor.
+	viewTrialFactor = trialFactor * queriesPerProcessor
+	// trialsMax limits the trials that one server asks for at once, which leaves their runners most of their slots.
+	trialsMax = querySlotsMin / 4
+)
 
-// queryTrials asks for the trial of this server's blocked query, and runs those of other servers.
+// queryTrials asks for the trials of this server's blocked queries, and runs those of other servers.
 type queryTrials struct {
 	basePart
-	blocked *blockedQuery            // nil unless a client's query hangs
-	nextAt  time.Duration            // when to look at the running query again; zero unless the state machine hangs
-	latest  map[raft.ServerID]*trial // by the server that has asked for it
+	views viewQueries // nil unless queries run on views
+
+	blocked    []*blockedQuery // the queries of clients that hang, oldest first
+	nextAt     time.Duration   // when to look at the running queries again; zero unless one may hang
+	transferAt time.Duration   // the earliest time at which hung queries may move leadership again
+
+	latest map[raft.ServerID][]*trial // by the server that has asked for them
 }
 
-// blockedQuery is a client's query that runs in a hung state machine.
+// viewQueries describes the queries that run on views. A query is slow once it has run for an election timeout.
+type viewQueries interface {
+	// hasSlowQuery is cheap, and may be out of date. The replica gets a turn when it changes.
+	hasSlowQuery() bool
+	slowQueries(now time.Duration) []runningQuery
+	// starvedFor returns for how long the same queries have taken all slots, if that has kept out one that needs the leader.
+	starvedFor(now time.Duration) time.Duration
+}
+
+// runningQuery is one run of a query.
+type runningQuery struct {
+	query  *query
+	number uint64        // tells it from an earlier query at the same address
+	index  raft.Index    // the last entry that it sees
+	began  time.Duration // in the apply queue: when the state machine last made progress
+}
+
+// blockedQuery is a client's query that runs in a hung state machine, or on a view for an election timeout.
 type blockedQuery struct {
-	query    *query
+	runningQuery
 	id       trialID
-	since    time.Duration // when the state machine last made progress
 	refuseAt time.Duration
 
 	runner            raft.ServerID // the one server that may run the trial; zero until one has offered
@@ -59,6 +86,7 @@ type blockedQuery struct {
 // trial is the Completion of a query that runs for another server.
 type trial struct {
 	id                trialID
+	askedAt           time.Duration // used only in turns
 	returned, refused atomic.Bool
 }
 
@@ -71,10 +99,10 @@ func (t *trial) Complete(_ []byte, err error) {
 	}
 }
 
-// turn refuses the blocked query, or asks the other servers about it. It keeps asking, because any notice may be lost.
+// turn refuses the blocked queries, or asks the other servers about them. It keeps asking, because any notice may be lost.
 func (t *queryTrials) turn(now time.Duration) {
 	r := t.r
-	if !r.hang.callsFailed || r.group.NoQueryTrials {
+	if !t.mayHang() || r.group.NoQueryTrials {
 		t.blocked, t.nextAt = nil, 0
 		return
 	}
@@ -83,40 +111,101 @@ func (t *queryTrials) turn(now time.Duration) {
 	}
 	t.nextAt = now + r.group.HeartbeatInterval
 	t.findBlocked(now)
-	switch b := t.blocked; {
-	case b == nil:
-	case now >= b.refuseAt:
-		if claimAnswer(&b.query.claimed) {
-			r.answer(b.query.done, nil, errMachineHung)
+	for _, b := range t.blocked {
+		if now >= b.refuseAt {
+			t.refuse(b)
+		} else {
+			t.ask(b)
 		}
-	default:
-		for _, m := range r.membership.Members() {
-			mayRunTrial := b.runner == 0 || b.runner == m.ID
-			if m.ID != r.shared.identity.Server && mayRunTrial {
-				r.sendNotice(m, topicTrial, trialNotice{Step: trialAsk, ID: b.id, Index: r.applier.Applied()})
-			}
+	}
+}
+
+func (t *queryTrials) ask(b *blockedQuery) {
+	r := t.r
+	for _, m := range r.membership.Members() {
+		mayRunTrial := b.runner == 0 || b.runner == m.ID
+		if m.ID != r.shared.identity.Server && mayRunTrial {
+			r.sendNotice(m, topicTrial, trialNotice{Step: trialAsk, ID: b.id, Index: b.index})
 		}
+	}
+}
+
+func (t *queryTrials) mayHang() bool {
+	if t.views != nil {
+		return t.views.hasSlowQuery()
+	}
+	return t.r.hang.callsFailed
+}
+
+// refuse gives a query back to its client, but lets moveLeadership finish first.
+func (t *queryTrials) refuse(b *blockedQuery) {
+	r := t.r
+	if b.query.leaderOnly && r.node.Status().Transferring {
+		return
+	}
+	if claimAnswer(&b.query.claimed) {
+		r.answer(b.query.done, nil, b.query.refusedWith(errMachineHung))
+	}
+}
+
+// moveLeadership begins a transfer if queries on views hang, and their clients would come back to the leader. Those queries
+// block no command, so nothing else would move it.
+func (t *queryTrials) moveLeadership(now time.Duration) {
+	r := t.r
+	mayTransfer := r.role == raft.RoleLeader && now >= t.transferAt
+	if t.views == nil || !mayTransfer || !t.views.hasSlowQuery() {
+		return
+	}
+	isDue := func(b *blockedQuery) bool { return now >= b.refuseAt }
+	if slices.ContainsFunc(t.blocked, isDue) {
+		t.findBlocked(now) // The query may have returned since.
+	}
+	hangsOnlyHere := slices.ContainsFunc(t.blocked, func(b *blockedQuery) bool { return isDue(b) && b.query.leaderOnly })
+	pause := stuckTimeouts * r.group.ElectionTimeoutMax
+	if !hangsOnlyHere && t.views.starvedFor(now) < pause {
+		return
+	}
+	if _, isReady := r.node.Successor(0); isReady && r.node.TransferLeadership(now, 0) == nil {
+		t.transferAt = now + pause
 	}
 }
 
 func (t *queryTrials) deadline() time.Duration { return cmp.Or(t.nextAt, raft.Never) }
 
-// findBlocked brings t.blocked up to date. A caller in this process cannot move on, so its query gets no trial. Nor does
-// one that has followed leadership to this server, because it was already slow on another.
+func (t *queryTrials) hasOpenWork() bool { return len(t.blocked) > 0 }
+
+// findSlow returns the running queries that may hang.
+func (t *queryTrials) findSlow(now time.Duration) []runningQuery {
+	r := t.r
+	if t.views != nil {
+		return t.views.slowQueries(now)
+	}
+	// A query that has followed leadership to this server was already slow on another.
+	h, hangs := r.node.Hung()
+	if q := r.reads.runningQuery(); hangs && q != nil && !r.hang.followsLeadership(r.hang.step()) {
+		return []runningQuery{{query: q, index: r.applier.Applied(), began: h.Since}}
+	}
+	return nil
+}
+
+// findBlocked brings t.blocked up to date. A caller in this process cannot move on, so its query gets no trial.
 func (t *queryTrials) findBlocked(now time.Duration) {
 	r := t.r
-	h, hangs := r.node.Hung()
-	switch q := r.reads.runningQuery(); {
-	case !hangs || q == nil: // No query is blocked.
-		t.blocked = nil
-	case q.inProcess || r.hang.followsLeadership(r.hang.step()):
-		t.blocked = nil
-	case t.blocked == nil || t.blocked.query != q:
-		t.blocked = &blockedQuery{
-			query: q, id: trialID(r.shared.options.runID) + trialID(now), since: h.Since,
-			refuseAt: now + stuckTimeoutsLong*r.group.ElectionTimeoutMax, // unless a trial begins
+	slow := slices.DeleteFunc(t.findSlow(now), func(q runningQuery) bool { return q.query.isLocal() || atomic.LoadUint32(&q.query.claimed) != 0 })
+	slices.SortFunc(slow, func(a, b runningQuery) int { return cmp.Compare(a.number, b.number) })
+	var blocked []*blockedQuery
+	for _, q := range slow[:min(len(slow), trialsMax)] {
+		if i := slices.IndexFunc(t.blocked, func(b *blockedQuery) bool { return b.query == q.query && b.number == q.number }); i >= 0 {
+			blocked = append(blocked, t.blocked[i])
+			continue
 		}
+		b := &blockedQuery{runningQuery: q, id: trialID(r.shared.options.runID) + trialID(now) + trialID(q.number), refuseAt: raft.Never}
+		if t.views == nil { // On a view it blocks nobody else, and may be a long report.
+			b.refuseAt = now + stuckTimeoutsLong*r.group.ElectionTimeoutMax // unless a trial begins
+		}
+		blocked = append(blocked, b)
 	}
+	t.blocked = blocked
 }
 
 // isRunning reports whether the state machine is in the trial of another server's query.
@@ -144,22 +233,27 @@ func (t *queryTrials) receive(now time.Duration, m *raft.Message, body []byte) e
 		return nil
 	}
 	t.findBlocked(now)
-	switch b := t.blocked; {
-	case b == nil || b.id != n.ID:
+	i := slices.IndexFunc(t.blocked, func(b *blockedQuery) bool { return b.id == n.ID })
+	switch {
+	case i < 0:
 	case n.Step == trialOffer:
-		t.acceptOffer(now, m, n)
+		t.acceptOffer(now, t.blocked[i], m, n)
 	case n.Step == trialReturned:
-		b.refuseAt = min(b.refuseAt, b.since+trialFactor*(now-b.beganAt))
+		b, factor := t.blocked[i], time.Duration(trialFactor)
+		if t.views != nil {
+			factor = viewTrialFactor
+		}
+		b.refuseAt = min(b.refuseAt, b.began+factor*(now-b.beganAt))
 	}
 	return nil
 }
 
-// acceptOffer sends the query to the first follower that offers. A slow trial on the leader blocks the writes, so the
-// leader is the last resort, and only for a query that its client has meant for a leader.
-func (t *queryTrials) acceptOffer(now time.Duration, m *raft.Message, n trialNotice) {
-	r, b := t.r, t.blocked
+// acceptOffer sends the query to the first follower that offers. Without views, a slow trial on the leader blocks the
+// writes. So the leader is the last resort, and then only for a query that its client has meant for a leader.
+func (t *queryTrials) acceptOffer(now time.Duration, b *blockedQuery, m *raft.Message, n trialNotice) {
+	r := t.r
 	isFollower := r.leader != 0 && m.From != r.leader
-	mayUseLeader := b.query.leaderOnly && now >= b.since+stuckTimeouts*r.group.ElectionTimeoutMax
+	mayUseLeader := (b.query.leaderOnly || t.views != nil) && now >= b.began+stuckTimeouts*r.group.ElectionTimeoutMax
 	isSuitable := isFollower || mayUseLeader
 	// The runner is chosen only once. Otherwise a query that is slow everywhere would block one server after another.
 	if b.runner == 0 && isSuitable {
@@ -175,15 +269,17 @@ func (t *queryTrials) acceptOffer(now time.Duration, m *raft.Message, n trialNot
 
 // serve handles a notice from the server with the blocked query.
 func (t *queryTrials) serve(now time.Duration, m *raft.Message, n trialNotice) {
-	r, known := t.r, t.latest[m.From]
+	r, earlier := t.r, t.latest[m.From]
+	i := slices.IndexFunc(earlier, func(known *trial) bool { return known.id == n.ID && !known.refused.Load() })
 	_, hangs := r.node.Hung()
 	servesReads := !r.witness.on && r.lag.err == nil && r.quarantine.refusal == nil
 	// On an older state, the query might return quickly although it is slow on the state that the asking server has.
 	hasCaughtUp := r.applied >= n.Index
 	canRun := !hangs && servesReads && hasCaughtUp
 	switch {
-	case known != nil && known.id == n.ID && !known.refused.Load():
-		if known.returned.Load() {
+	case i >= 0:
+		earlier[i].askedAt = now
+		if earlier[i].returned.Load() {
 			r.sendNotice(senderOf(m), topicTrial, trialNotice{Step: trialReturned, ID: n.ID})
 		}
 	case !canRun:
@@ -192,10 +288,12 @@ func (t *queryTrials) serve(now time.Duration, m *raft.Message, n trialNotice) {
 		r.sendNotice(senderOf(m), topicTrial, n)
 	default:
 		if t.latest == nil {
-			t.latest = make(map[raft.ServerID]*trial)
+			t.latest = make(map[raft.ServerID][]*trial)
 		}
-		begun := &trial{id: n.ID}
-		t.latest[m.From] = begun
+		// Forget the trials that their server no longer asks about.
+		slices.SortFunc(earlier, func(a, b *trial) int { return cmp.Compare(b.askedAt, a.askedAt) })
+		begun := &trial{id: n.ID, askedAt: now}
+		t.latest[m.From] = append(earlier[:min(len(earlier), trialsMax)], begun)
 		r.reads.handle(now, []query{{query: n.Query, consistency: Consistency{Level: Bounded, MinIndex: n.Index}, inProcess: true, done: begun}})
 	}
 }

@@ -74,6 +74,7 @@ func (r *replica) feedNode(now time.Duration, in *inputs) {
 	}
 	r.transfers.runStepDowns(now)
 	r.transfers.retryDeferred(now)
+	r.trials.moveLeadership(now)
 	r.upgrades.plan(now)
 	r.admission.takeProposals(now, in)
 	r.upgrades.appendDueRules(now)

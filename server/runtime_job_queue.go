@@ -26,6 +26,8 @@ type jobQueue struct {
 	runFunc func()
 	bypass  bool // a streamRestoreJob holds the queue, and the state machine can answer queries meanwhile
 
+	views *viewRunner // nil unless this is the apply queue of a state machine with views
+
 	wait *slotWait // the first job's pending request for a slot, or nil; no goroutine runs meanwhile
 
 	// queryTimeLeft is the rest of the queries' slice. The time of other jobs extends the slice, so that slow commands do not
@@ -131,6 +133,10 @@ func (l *jobQueue) run() {
 func (l *jobQueue) runJobs(jobs []job, held *slots) (turn, finished bool) {
 	l.queryTimeLeft = querySliceTime
 	for i, j := range jobs {
+		if l.passToViews(j) {
+			jobs[i] = nil
+			continue
+		}
 		if held == nil {
 			var ok bool
 			if held, ok = l.takeSlot(jobs[i:]); !ok {
@@ -162,6 +168,28 @@ func (l *jobQueue) runJobs(jobs []job, held *slots) (turn, finished bool) {
 		jobs[i] = nil
 	}
 	return turn, true
+}
+
+// passToViews reports whether the group's viewRunner has taken a job. Before any other job that may change the state, it
+// ends the use of the current view for further queries.
+func (l *jobQueue) passToViews(j job) bool {
+	if l.views == nil {
+		return false
+	}
+	switch j := j.(type) {
+	case *queryJob:
+		l.mu.Lock()
+		isOpen := l.closed == nil
+		l.mu.Unlock()
+		if isOpen { // Otherwise runJob drops it.
+			l.views.take(j)
+		}
+		return isOpen
+	case *admitJob:
+	default:
+		l.views.outdate()
+	}
+	return false
 }
 
 func isQuery(j job) bool {
@@ -319,6 +347,7 @@ func (l *jobQueue) close(why error) {
 	}
 	l.stopWatchdog()
 	l.mu.Unlock()
+	l.views.close(why)
 	for _, j := range jobs {
 		j.Drop(why)
 		l.g.returnJob(j)

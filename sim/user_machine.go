@@ -26,6 +26,8 @@ type userMachine struct {
 	scheduled        statemachine.Scheduled
 	refusedSnapshots int   // number of snapshots refused in a row
 	readErr          error // the error that the reader returned during the last Restore
+
+	held *heldView // may be nil
 }
 
 // refusedSnapshotsMax is how many snapshots in a row the state machine must refuse for the run to fail. Each snapshot is
@@ -163,6 +165,7 @@ func (g *userMachine) query(count uint64, q []byte) {
 		}
 	}
 	g.oracle.recordAnswer(g, count, q, answer)
+	g.useView(count, q, answer)
 }
 
 // snapshot captures the state of the user's state machine. The argument own is the encoded state of the simulator's state

@@ -9,6 +9,7 @@
 //	Applier.Rules, Program           follow the active version and schema   rules.go
 //	Applier.Admit                    check commands on the leader           admission.go
 //	Applier.Query                    read from the machine                  applier.go
+//	Applier.View                     read from one moment, beside commands  view.go
 //	Applier.FeedView                 tell executed from dropped commands    feed.go
 //	Applier.RunWaiting, WaitList     hold queries until they have an answer waiting.go
 //	Applier.Capture, Image.Write     produce a snapshot                     snapshot.go, records.go

@@ -39,8 +39,8 @@ func (a *Applier) QueryBatch(queries []statemachine.Entry, limit time.Duration, 
 	left := len(queries)
 	checkAndComplete := func(outcome QueryOutcome) {
 		left--
-		answer, err := a.checkAnswer(outcome.Answer, outcome.Err)
-		complete(answer, a.withoutTopics(err))
+		answer, err := checkAnswer(outcome.Answer, outcome.Err, a.sessions.limits.ResultBytesMax)
+		complete(answer, withoutTopics(err, a.Applied()))
 	}
 	err := a.querier.QueryBatch(queries, limit, checkAndComplete)
 	for err != nil && left > 0 {

@@ -4,6 +4,7 @@ import (
 	"container/list"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -13,8 +14,9 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// A query that may wait always runs in the apply queue, even on a ConcurrentQuerier. So no batch can run after the
-// machine answers "not yet" and before the query is added to the WaitList (design/reads.md#waiting).
+// A query that may wait runs in the apply queue, even on a ConcurrentQuerier. So no batch can run after the machine answers
+// "not yet" and before the query is added to the WaitList. On a view one can, so the list records the marks that such a
+// query misses (design/reads.md#waiting).
 
 // WaiterLimit bounds the waiting queries of all groups of a server. It is safe for concurrent use.
 type WaiterLimit struct {
@@ -43,7 +45,7 @@ type WaitingQuery struct {
 	ended  bool
 	index  raft.Index    // the applied index at which the machine last answered "not yet"
 	weight int64         // how much the query counts against the WaiterLimit; 0 until it first waits
-	queue  *list.List    // the list that holds the query: owner.parked, owner.due or nil
+	queue  *list.List    // the list that holds the query: owner.parked, owner.due, owner.running or nil
 	place  *list.Element // its element in queue
 	links  []topicLink   // its elements in owner.byTopic, while it is parked
 }
@@ -60,14 +62,56 @@ const everyBatch topics.Key = 0
 type WaitList struct {
 	limit *WaiterLimit
 	count atomic.Int64 // the number of queries that have begun to wait and have not ended
+	// hasRunning is true unless the list running is empty.
+	hasRunning atomic.Bool
 
 	mu      sync.Mutex
 	parked  list.List // queries that wait for a change, oldest first
 	due     list.List // queries that must run again, in the order in which they were woken
-	running *WaitingQuery
+	running list.List // queries that run, or are about to
 	byTopic map[topics.Key]*list.List
 	closed  error
 	counts  WaitCounts
+
+	changes uint64 // counts the calls of wakeTopics and wakeAll
+	missed  missedMarks
+}
+
+// missedMarks has the values of WaitList.changes at which topics were last marked while a query was running.
+type missedMarks struct {
+	byTopic map[topics.Key]uint64
+	all     uint64
+}
+
+// missedTopicsMax bounds missedMarks. Beyond it, every running query that has no answer runs again.
+const missedTopicsMax = 4096
+
+func (m *missedMarks) add(keys []topics.Key, change uint64) {
+	if len(m.byTopic)+len(keys) > missedTopicsMax {
+		*m = missedMarks{all: change}
+		return
+	}
+	if m.byTopic == nil && len(keys) > 0 {
+		m.byTopic = make(map[topics.Key]uint64)
+	}
+	for _, key := range keys {
+		m.byTopic[key] = change
+	}
+}
+
+// hasMissed reports whether a change after the given one would have woken a query for the named topics.
+func (l *WaitList) hasMissed(names []string, after uint64) bool {
+	if l.changes == after {
+		return false
+	}
+	isMarked := func(name string) bool { return l.missed.byTopic[topics.KeyOf(name)] > after }
+	return len(names) == 0 || l.missed.all > after || slices.ContainsFunc(names, isMarked)
+}
+
+func (l *WaitList) changeCount() uint64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.changes
 }
 
 // WaitCounts describes the waiting queries of a replica.
@@ -109,9 +153,6 @@ func (l *WaitList) endLocked(w *WaitingQuery) bool {
 	}
 	w.ended = true
 	l.move(w, nil)
-	if l.running == w {
-		l.running = nil
-	}
 	if w.weight > 0 {
 		l.limit.used.Add(-w.weight)
 		if l.count.Add(-1) == 0 {
@@ -138,11 +179,15 @@ func (l *WaitList) move(w *WaitingQuery, to *list.List) {
 	if to != nil {
 		w.place = to.PushBack(w)
 	}
+	if hasRunning := l.running.Len() > 0; hasRunning != l.hasRunning.Load() {
+		l.hasRunning.Store(hasRunning)
+		l.missed = missedMarks{}
+	}
 }
 
-// park makes a query wait for a change to the named topics. index is the applied index at which the query last ran. After
+// park makes a query wait for a change to the named topics. index and changes describe the state that it has read. After
 // an error, the caller must end the query.
-func (l *WaitList) park(w *WaitingQuery, index raft.Index, names []string) error {
+func (l *WaitList) park(w *WaitingQuery, index raft.Index, changes uint64, names []string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if w.ended {
@@ -159,7 +204,12 @@ func (l *WaitList) park(w *WaitingQuery, index raft.Index, names []string) error
 	if w.weight == 0 {
 		l.count.Add(1)
 	}
-	w.weight, w.index, l.running = weight, index, nil
+	w.weight, w.index = weight, index
+	if l.hasMissed(names, changes) {
+		l.move(w, &l.due)
+		l.counts.Wakeups++
+		return nil
+	}
 	l.move(w, &l.parked)
 	for _, name := range names {
 		l.link(w, topics.KeyOf(name))
@@ -186,6 +236,10 @@ func (l *WaitList) link(w *WaitingQuery, key topics.Key) {
 func (l *WaitList) wakeTopics(keys []topics.Key) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.changes++
+	if l.running.Len() > 0 {
+		l.missed.add(keys, l.changes)
+	}
 	for _, key := range keys {
 		l.wakeList(l.byTopic[key])
 	}
@@ -195,6 +249,8 @@ func (l *WaitList) wakeTopics(keys []topics.Key) {
 func (l *WaitList) wakeAll() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.changes++
+	l.missed = missedMarks{all: l.changes}
 	l.wakeList(&l.parked)
 }
 
@@ -223,9 +279,34 @@ func (l *WaitList) NextDue() *WaitingQuery {
 		return nil
 	}
 	w := l.due.Front().Value.(*WaitingQuery)
-	l.move(w, nil)
-	l.running = w // Let GiveBack find the query even if the machine hangs while running it.
+	l.move(w, &l.running) // Let GiveBack find the query even if the machine hangs while running it.
 	return w
+}
+
+// Start must precede a query's first run on a view. Call it in the apply queue.
+func (l *WaitList) Start(w *WaitingQuery) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !w.ended {
+		l.move(w, &l.running)
+	}
+}
+
+// Done returns the Completion that NewQuery has got.
+func (w *WaitingQuery) Done() Completion { return w.done }
+
+// Returned returns the error with which the query can continue elsewhere, without reading an older state.
+func (w *WaitingQuery) Returned(why error) error {
+	w.owner.mu.Lock()
+	defer w.owner.mu.Unlock()
+	return w.returnedLocked(why)
+}
+
+func (w *WaitingQuery) returnedLocked(why error) error {
+	if w.weight == 0 { // It has not waited here, so only its caller knows what it has read.
+		return why
+	}
+	return &wire.ReturnedError{Cause: why, Index: w.index}
 }
 
 // GiveBack removes one waiting query, and returns its Completion and an error whose cause is why. The caller must
@@ -233,8 +314,8 @@ func (l *WaitList) NextDue() *WaitingQuery {
 func (l *WaitList) GiveBack(why error) (done Completion, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	w := l.running
-	for _, queue := range [...]*list.List{&l.parked, &l.due} {
+	var w *WaitingQuery
+	for _, queue := range [...]*list.List{&l.running, &l.parked, &l.due} {
 		if queue.Len() > 0 {
 			w = queue.Front().Value.(*WaitingQuery)
 		}
@@ -244,7 +325,7 @@ func (l *WaitList) GiveBack(why error) (done Completion, err error) {
 	}
 	l.endLocked(w)
 	l.counts.Returned++
-	return w.done, &wire.ReturnedError{Cause: why, Index: w.index}
+	return w.done, w.returnedLocked(why)
 }
 
 // Close stops further queries from waiting. A query that would have to wait fails instead, with why as the cause.
@@ -265,7 +346,12 @@ func (l *WaitList) Counts() WaitCounts {
 
 // RunWaiting runs a query, and either completes it or makes it wait. It returns the error of the query, if any.
 func (a *Applier) RunWaiting(w *WaitingQuery) error {
-	l, applied := &a.waiting, a.Applied()
+	return w.run(a.Applied(), a.waiting.changeCount(), a.runQuery)
+}
+
+// run is RunWaiting on the state after the entry applied, and after the given number of WaitList.changes.
+func (w *WaitingQuery) run(applied raft.Index, changes uint64, query func([]byte) ([]byte, error)) error {
+	l := w.owner
 	l.mu.Lock()
 	ended, seen := w.ended, w.index
 	l.mu.Unlock()
@@ -274,12 +360,12 @@ func (a *Applier) RunWaiting(w *WaitingQuery) error {
 	}
 	result, err := []byte(nil), errStateOlder
 	if applied >= seen {
-		result, err = a.runQuery(w.query)
+		result, err = query(w.query)
 	}
 	var notYet *statemachine.NotYetError
 	switch {
 	case errors.As(err, &notYet):
-		if err = l.park(w, applied, notYet.Topics); err == nil {
+		if err = l.park(w, applied, changes, notYet.Topics); err == nil {
 			return nil
 		}
 	case err != nil && wire.ClassOf(err) == wire.ClassRefused:
@@ -305,7 +391,8 @@ func (a *Applier) markedTopics() *topics.Set {
 
 // beginMarks reports whether any query is waiting. If so, it starts to record the topics that the machine marks.
 func (a *Applier) beginMarks() bool {
-	if !a.waiting.Any() {
+	// A query on a view is counted before it leaves the running ones, so this order misses none.
+	if !a.waiting.hasRunning.Load() && !a.waiting.Any() {
 		return false
 	}
 	if marks := a.markedTopics(); marks != nil {

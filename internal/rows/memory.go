@@ -29,9 +29,10 @@ func (Memory) LoadBytesMax() int { return math.MaxInt }
 type memoryTree struct {
 	entries *btree.BTreeG[entry]
 	loops   int // the number of open loops over entries
-	// readers counts the open loops and views, also those of earlier copies of entries, which share its rows. Another
+	// readers counts the open loops, views and moments, also those of earlier copies of entries, which share its rows. Another
 	// goroutine may close a view.
 	readers atomic.Int64
+	frozen  *frozenTree // what moments read of entries, or nil
 
 	// A command usually reads a row and then writes it.
 	last entry          // the latest that was found or set, or zero
@@ -73,10 +74,10 @@ func (t *memoryTree) Delete(key []byte) {
 	t.cache.remove(key, t.entries.Len())
 }
 
-// unshared returns entries that no loop is reading. If each loop took a copy, every later write would copy nodes.
+// unshared returns entries that no loop or moment is reading. If each loop took a copy, every later write would copy nodes.
 func (t *memoryTree) unshared() *btree.BTreeG[entry] {
-	if t.loops > 0 {
-		t.entries, t.loops = t.entries.Copy(), 0
+	if t.loops > 0 || t.frozen.isRead() {
+		t.entries, t.loops, t.frozen = t.entries.Copy(), 0, nil
 	}
 	return t.entries
 }
@@ -92,11 +93,15 @@ func (t *memoryTree) Range(span Span) iter.Seq2[[]byte, []byte] {
 				t.loops--
 			}
 		}()
-		if span.Backward {
-			descend(entries, span, yield)
-		} else {
-			entries.Ascend(probe(span.From), func(e entry) bool { return !span.endsBefore(e) && yield(e.key(), e.row()) })
-		}
+		visitSpan(entries, span, yield)
+	}
+}
+
+func visitSpan(entries *btree.BTreeG[entry], span Span, yield func(key, row []byte) bool) {
+	if span.Backward {
+		descend(entries, span, yield)
+	} else {
+		entries.Ascend(probe(span.From), func(e entry) bool { return !span.endsBefore(e) && yield(e.key(), e.row()) })
 	}
 }
 

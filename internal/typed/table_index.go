@@ -198,6 +198,7 @@ func (t *table) noteIndexFault(x *Indexer, fault string) {
 func (t *table) scanIndex(x *Indexer, span rows.Span) (entries []indexEntry) {
 	d := t.newDeriver([]*Indexer{x})
 	for key, row := range t.tree.Range(rows.Span{}) {
+		t.set.giveWay()
 		entries = d.appendEntries(entries, key, row, span)
 	}
 	slices.SortFunc(entries, indexEntry.compare)
@@ -233,6 +234,7 @@ func (t *table) equalsScan(i int) bool {
 
 // CheckIndexes derives all indexes again. It returns an error if one differs, or if a function has ever misbehaved.
 func (s *State) CheckIndexes() error {
+	s.adoptReadersNotes()
 	for _, t := range s.tables.tables {
 		for i, x := range t.indexers {
 			if t.indexes != nil && !t.equalsScan(i) {

@@ -140,6 +140,7 @@ func (r Range[K, V]) each(first *K, yield func(K, V) bool) {
 
 // runBody calls the body of a loop, which is the application's code.
 func runBody[K, V any](set *tableSet, body func(K, V) bool, key K, value V) bool {
+	set.giveWay()
 	set.isRunning = false
 	continues := body(key, value)
 	set.isRunning = true

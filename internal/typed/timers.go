@@ -28,6 +28,9 @@ type timerQueue struct {
 	// stale entries for timers that were stopped or rescheduled.
 	order timerHeap
 	undo  *undoLog // nil until an atomic function runs
+
+	pasts timerPasts
+	past  *timerPast // takes the place of all other fields in a View
 }
 
 type timer struct {
@@ -71,11 +74,8 @@ func (t *Timers) clone() Timers {
 // Set starts a timer, or changes its due time if it exists.
 func (t *Timers) Set(key string, due int64) {
 	q := t.content()
-	if q.due == nil {
-		q.due = map[string]int64{}
-	}
 	q.undo.recordTimer(q, key)
-	q.due[key] = due
+	q.write(key, timerValue{due, true})
 	// Discard the heap if most of its entries are stale; earliest rebuilds it. Otherwise it would grow with every renewal
 	// of a long lease.
 	if len(q.order) > 2*len(q.due)+16 {
@@ -89,12 +89,16 @@ func (t *Timers) Set(key string, due int64) {
 func (t *Timers) Stop(key string) {
 	q := t.content()
 	q.undo.recordTimer(q, key)
-	delete(q.due, key)
+	q.write(key, timerValue{})
 }
 
 // Due returns the cluster time at which a timer fires, and whether the timer exists.
 func (t *Timers) Due(key string) (due int64, ok bool) {
-	due, ok = t.content().due[key]
+	q := t.content()
+	if q.past != nil {
+		return q.past.due(key)
+	}
+	due, ok = q.due[key]
 	return due, ok
 }
 

@@ -148,12 +148,17 @@ func (t *rowTree) Range(span rows.Span) iter.Seq2[[]byte, []byte] {
 }
 
 func (t *rowTree) scan(span rows.Span, visit func(key, row []byte) bool) error {
-	db, bounds := t.store.db, t.prefix.from(span.From)
+	return t.prefix.scan(&t.store.db.gaps, t.store.db.DB, span, visit)
+}
+
+// scan visits a span of the tree in one state of the database, which has the given gaps.
+func (p treePrefix) scan(gaps *gapSet, state pebble.Reader, span rows.Span, visit func(key, row []byte) bool) error {
+	bounds := p.from(span.From)
 	if span.To != nil {
-		bounds.UpperBound = t.prefix.key(nil, span.To)
+		bounds.UpperBound = p.key(nil, span.To)
 	}
 	stored := rows.Span{From: bounds.LowerBound, To: bounds.UpperBound, Backward: span.Backward}
-	return db.gaps.view().scan(db.DB, stored, func(key, row []byte) bool {
+	return gaps.view().scan(state, stored, func(key, row []byte) bool {
 		return visit(key[treePrefixBytes:], row)
 	})
 }

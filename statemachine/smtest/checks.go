@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
@@ -319,6 +320,9 @@ func (s *suite) checkConcurrentQuery() error {
 		return err
 	}
 	defer m.close()
+	if apply.ViewerOf(m.machine) != nil {
+		return s.checkViews()
+	}
 	if _, ok := m.machine.(statemachine.ConcurrentQuerier); !ok || s.options.Inline {
 		return nil
 	}

@@ -119,6 +119,8 @@ func (t *strictTree) FinishLoad() error {
 	return t.use(true).FinishLoad()
 }
 
+func (t *strictTree) Freeze(at *rows.Moment) rows.Tree { return t.use(false).Freeze(at) }
+
 func (t *strictTree) Drop() {
 	t.use(true).Drop()
 	t.isDropped = true
