@@ -91,6 +91,8 @@ func runWorker(argument string) error {
 		return j.serveShop()
 	case "rows":
 		return j.serveRows()
+	case "queries":
+		return j.serveQueries()
 	}
 	t, err := j.open()
 	if err != nil {
