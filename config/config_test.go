@@ -152,7 +152,7 @@ func TestPublicAddressesNeedTLSOrInsecure(t *testing.T) {
 }
 
 func TestEveryKeyCanBeSetReadAndWritten(t *testing.T) {
-	values := map[Kind]string{Size: "3 MiB", Duration: "7ms", Count: "77", Flag: "true"}
+	values := map[Kind]string{Size: "3 MiB", Duration: "7ms", Count: "77", Flag: "true", List: "one, two"}
 	c, err := Generate(2, "data", 7100)
 	require.NoError(t, err)
 	for _, key := range Keys() {

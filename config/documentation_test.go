@@ -35,12 +35,11 @@ var tableDocs = map[string]string{
 		"With a list of members, one port serves servers and clients. Servers that start in another way\n" +
 		"[need a `client_address`](starting.md#tls-with-a-file).\n\n" +
 		"[TLS](../operate/tls.md) describes how to create, renew and revoke certificates.",
-	"rights": "These lists grant access to clients based on the names in their certificates. **If no client is listed, every client has\n" +
-		"full access.** Otherwise, a client that is not listed can connect but do nothing else. `\"*\"` matches all clients.\n\n" +
+	"rights": "These lists grant access to clients based on the names in their certificates. **Without this table, every client has\n" +
+		"full access.** With it, a client that is not listed can connect but do nothing else. `\"*\"` matches all clients.\n" +
+		"A table that lists nobody is refused.\n\n" +
 		"A listed name must match one of the certificate's subject alternative names (`DNS`, `URI`, `email`, `IP`) in full. The\n" +
 		"common name is used only if the certificate has no such names. Server certificates always have full access.\n\n" +
-		"**Set `feed` whenever you list clients.** Without that key, every client with read access can see all commands in the\n" +
-		"log, including values that were deleted since, and `oarlock status` prints a note.\n\n" +
 		"`openssl x509 -in FILE -noout -subject -ext subjectAltName` shows the names of a certificate.\n\n" +
 		"Each server enforces its own copy, so [change the rights on all](../operate/tls.md#limit-what-clients-may-do).",
 	"pod": "This table replaces the `[[member]]` tables for servers that [run as pods](../operate/kubernetes.md). The pod NAME-0 runs server 1,\n" +

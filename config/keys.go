@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/node"
-	"github.com/oarlock/oarlock/internal/node/certs"
 	"github.com/oarlock/oarlock/internal/text/spelling"
 	"github.com/oarlock/oarlock/internal/text/units"
 	"github.com/oarlock/oarlock/raft"
@@ -124,7 +123,7 @@ var settings = []setting{
 	{name: "rights.read", kind: List, doc: "Clients with read-only access. They can run queries, and read the status of servers and members.", field: func(c *Config) any { return &c.Rights.Read }},
 	{name: "rights.write", kind: List, doc: "Clients with read and write access.", field: func(c *Config) any { return &c.Rights.Write }},
 	{name: "rights.admin", kind: List, doc: "Clients with full access. Besides reading and writing, they can read the feed, change the membership, transfer leadership, take snapshots and backups, control upgrades, and verify and replace states.", field: func(c *Config) any { return &c.Rights.Admin }},
-	{name: "rights.feed", kind: List, doc: "Clients that may read the [feed](../build/feed.md), which shows every command in the log. They also have read access, and may be in another list too. Here, `\"*\"` matches only the clients with read access. With `[]`, only administrators may read the feed.", field: func(c *Config) any { return (*feedList)(&c.Rights.Feed) }},
+	{name: "rights.feed", kind: List, doc: "Clients that may read the [feed](../build/feed.md), which shows every command in the log. They also have read access, and may be in another list too. Here, `\"*\"` matches only the clients with read access. Administrators need not be listed.", field: func(c *Config) any { return &c.Rights.Feed }},
 
 	{name: "pod.volume", kind: Text, doc: "The directory in which the pod keeps its store. `OARLOCK_VOLUME` overrides this key.", field: func(c *Config) any { return &c.Pod.Volume }},
 	{name: "pod.address", kind: Text, doc: "The host and port that other servers use to connect to a pod. `{name}` is replaced with the pod's name, and `{id}` with its server id. `OARLOCK_ADDRESS` overrides this key.", field: func(c *Config) any { return &c.Pod.Address }},
@@ -271,11 +270,6 @@ func formatValue(kind Kind, at any) string {
 		return p.String()
 	case *[]string:
 		return strings.Join(*p, ", ")
-	case *feedList:
-		if *p == nil {
-			return certs.AnyClient
-		}
-		return strings.Join(*p, ", ")
 	case *time.Duration:
 		n = int64(*p)
 	case *int:
@@ -333,9 +327,7 @@ func assignText(at any, value string) string {
 	case *string:
 		*p = value
 	case *[]string:
-		*p = appendNames(nil, value)
-	case *feedList:
-		*p = appendNames([]string{}, value)
+		*p = appendNames([]string{}, value) // Not nil: see Rights.isSet.
 	case *raft.ClusterID:
 		if _, err := raft.ParseClusterID(value); err != nil && resemblesID.MatchString(value) {
 			return err.Error() + "; `oarlock init` generates a cluster id"

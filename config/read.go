@@ -81,6 +81,7 @@ func (c *Config) readWith(content []byte, set keySetter) error {
 	for _, m := range members {
 		wrong = append(wrong, c.readMember(m, set)...)
 	}
+	c.markEmptiedRights(content, whole["rights"])
 	for _, key := range copiedKeys {
 		c.markCopied(key)
 	}

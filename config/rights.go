@@ -1,6 +1,7 @@
 package config
 
 import (
+	"regexp"
 	"slices"
 	"strings"
 
@@ -9,23 +10,34 @@ import (
 )
 
 // Rights grants permissions to clients, which are identified by the names in their certificates. It corresponds to the
-// [rights] table. Write includes Read, and Admin includes everything. If no client is listed, every client has full
-// access. Otherwise, unlisted clients have no access. A server's certificate always has full access.
+// [rights] table. Write includes Read, and Admin includes everything. With the zero value, every client has full access.
+// Otherwise unlisted clients have no access, and at least one must be listed. A server's certificate has full access.
 type Rights struct {
 	Read  []string
 	Write []string
 	Admin []string
 	// Feed lists the clients that may read the feed, which shows every command in the log. These clients also get read
-	// access, and may appear in the other lists too. "*" stands for every client that may read, and so does a nil list.
-	// With an empty list that is not nil, only Admin clients may read the feed.
+	// access, and may appear in the other lists too. "*" stands for every client that may read. Admin clients always may.
 	Feed []string
 }
 
-// feedList is the type of the setting rights.feed, for which an empty list differs from an absent setting.
-type feedList []string
-
 // Limited reports whether access is restricted, that is, whether any client is listed.
 func (r Rights) Limited() bool { return len(r.Read)+len(r.Write)+len(r.Admin)+len(r.namedInFeed()) > 0 }
+
+// isSet reports whether any list is given, even an empty one.
+func (r Rights) isSet() bool {
+	return r.Read != nil || r.Write != nil || r.Admin != nil || r.Feed != nil
+}
+
+// unusedRights matches the table that Encode writes for a configuration without rights.
+var unusedRights = regexp.MustCompile(`(?m)^\[rights\]\s+# read = \[\]\s+# write = \[\]\s+# admin = \[\]`)
+
+// markEmptiedRights treats a table [rights] without keys like an empty list, because its last line may have been deleted.
+func (c *Config) markEmptiedRights(content []byte, table any) {
+	if keys, exists := table.(map[string]any); exists && len(keys) == 0 && !unusedRights.Match(content) {
+		c.Rights.Read, c.lines["rights.read"] = []string{}, 0
+	}
+}
 
 // namedInFeed returns Feed without "*", which grants nothing to a client that is not listed.
 func (r Rights) namedInFeed() []string {
@@ -48,9 +60,9 @@ func (c *Config) authorizer() server.Authorizer {
 // checkRights validates the [rights] table.
 func (c *Config) checkRights() []error {
 	var found []error
-	if feed := c.Rights.Feed; feed != nil && len(feed) == 0 && !c.Rights.Limited() {
-		found = append(found, c.invalid("rights.feed", "restricts nothing, because every client has full access while [rights] "+
-			"lists none; list the clients, or remove this key"))
+	if c.Rights.isSet() && !c.Rights.Limited() {
+		found = append(found, c.invalid("rights", "lists no client; list at least one, or remove the table and its keys to "+
+			"give every client full access"))
 	}
 	owners := make(map[string]string)
 	for _, list := range []struct {

@@ -81,7 +81,7 @@ func TestFeedIsShownOnlyToClientsWithItsRight(t *testing.T) {
 		startCluster(t, c)
 		for _, name := range names {
 			mayRead := name != "app:unlisted" || slices.Contains(listed, name)
-			mayFeed := name == "app:ops" || slices.Contains(listed, name) || mayRead && (listed == nil || slices.Contains(listed, "*"))
+			mayFeed := name == "app:ops" || slices.Contains(listed, name) || mayRead && slices.Contains(listed, "*")
 			what := fmt.Sprintf("%s with feed = %#v", name, listed)
 			dial, err := ClientDial(ca.Issue("client", name))
 			require.NoError(t, err)
@@ -106,7 +106,7 @@ func TestFeedIsShownOnlyToClientsWithItsRight(t *testing.T) {
 			if status, err := cl.Status(t.Context()); mayRead {
 				require.NoError(t, err, what)
 				require.Empty(t, status.Troubles, what)
-				require.Equal(t, listed == nil, len(status.Notes) == 1, what)
+				require.Empty(t, status.Notes, what)
 			}
 			require.NoError(t, cl.Close())
 		}
@@ -119,7 +119,7 @@ func TestFeedListKeepsItsMeaningInFilesAndAsText(t *testing.T) {
 		list []string
 		text string
 	}{
-		"":                      {nil, "*"},
+		"":                      {nil, ""},
 		`feed = ["*"]`:          {[]string{"*"}, "*"},
 		`feed = []`:             {[]string{}, ""},
 		`feed = ["one", "two"]`: {[]string{"one", "two"}, "one, two"},
@@ -135,25 +135,37 @@ func TestFeedListKeepsItsMeaningInFilesAndAsText(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, want.text, text, line)
 	}
-	c, err := Parse("c.toml", []byte(threeMemberFile+"\n[rights]\nfeed = [\"*\"]\n"))
-	require.NoError(t, err)
-	require.False(t, c.Rights.Limited())
-	for line, message := range map[string]string{`feed = []`: "rights.feed: restricts nothing", `feed = ["one"]`: "rights.feed: needs TLS"} {
-		err = startRefusal(t, "c.toml", threeMemberFile+"\n[rights]\n"+line)
-		require.ErrorContains(t, err, message)
+	err := startRefusal(t, "c.toml", threeMemberFile+"\n[rights]\nfeed = ['one']")
+	require.ErrorContains(t, err, "rights.feed: needs TLS")
+}
+
+func TestRightsThatListNobodyAreRefused(t *testing.T) {
+	const secure = threeMemberFile + "\n[tls]\ncertificate = 'c'\nkey = 'k'\nauthorities = 'a'\n"
+	for _, rest := range []string{"", "read = []", "write = []\nadmin = []", "feed = []", "feed = ['*']", "# read = ['gone']\n# write = []\n# admin = []"} {
+		_, err := Parse("c.toml", []byte(secure+"[rights]\n"+rest))
+		require.ErrorContains(t, err, "rights: lists no client", rest)
 	}
+	open, err := Parse("c.toml", []byte(secure))
+	require.NoError(t, err)
+	require.NotContains(t, open.sharedSettings(), "rights.feed", "0.10.0 would see a difference")
+	var written strings.Builder
+	require.NoError(t, open.Encode(&written))
+	_, err = Parse("c.toml", []byte(written.String()))
+	require.NoError(t, err, "a generated file has the table, with comments only")
+	require.NoError(t, open.Set("rights.admin", ""))
+	require.ErrorContains(t, open.Clone().Validate(), "rights: lists no client")
 }
 
 func TestRightsListsRoundTrip(t *testing.T) {
 	text := threeMemberFile + "\n[tls]\ncertificate = \"c\"\nkey = \"k\"\nauthorities = \"a\"\n[rights]\nread = [\n  \"one\", # a comment\n  \"CN two\",\n]\nadmin = []\n"
 	c, err := Parse("c.toml", []byte(text))
 	require.NoError(t, err)
-	require.Equal(t, Rights{Read: []string{"one", "CN two"}}, c.Rights)
+	require.Equal(t, Rights{Read: []string{"one", "CN two"}, Admin: []string{}}, c.Rights)
 	var written strings.Builder
 	require.NoError(t, c.Encode(&written))
 	again, err := Parse("c.toml", []byte(written.String()))
 	require.NoError(t, err)
-	require.Equal(t, c.Rights, again.Rights)
+	require.Equal(t, Rights{Read: c.Rights.Read}, again.Rights)
 
 	for wrong, message := range map[string]string{
 		`read = "one"`:                        "c.toml:",

@@ -46,7 +46,7 @@ func TestJoinTakesOverTheSharedSettingsWhichAReaderCannotSee(t *testing.T) {
 	at := func(n int) string { return fmt.Sprintf("127.0.0.1:%d", port+n) }
 	c := newTestCluster(t, 1, func(conf *config.Config) {
 		conf.TLS, conf.Members[0].ClientAddress = s.sign("one", config.ServerURI(conf.Cluster)), at(0)
-		conf.Rights, conf.Metrics.Listen = config.Rights{Read: []string{"*"}, Admin: []string{"b", "a"}, Feed: []string{}}, at(3)
+		conf.Rights, conf.Metrics.Listen = config.Rights{Read: []string{"*"}, Admin: []string{"b", "a"}, Feed: []string{"f"}}, at(3)
 	})
 	reader, own := s.sign("reader", ""), s.sign("two", config.ServerURI(c.conf.Cluster))
 	asReader := func(args ...string) commandResult { return oarlock(t, append(args, clientFlags(reader)...)...) }
@@ -65,7 +65,7 @@ func TestJoinTakesOverTheSharedSettingsWhichAReaderCannotSee(t *testing.T) {
 	require.Contains(t, joined.stderr, "also sets metrics.listen")
 	conf, err := config.Load(path)
 	require.NoError(t, err)
-	require.Equal(t, config.Rights{Read: []string{"*"}, Admin: []string{"a", "b"}, Feed: []string{}}, conf.Rights)
+	require.Equal(t, config.Rights{Read: []string{"*"}, Admin: []string{"a", "b"}, Feed: []string{"f"}}, conf.Rights)
 	require.Equal(t, c.conf.Timing, conf.Timing)
 	require.Empty(t, conf.Metrics.Listen)
 
@@ -74,7 +74,7 @@ func TestJoinTakesOverTheSharedSettingsWhichAReaderCannotSee(t *testing.T) {
 	require.Contains(t, string(written), "\n# copied by oarlock join\nread = [\"*\"]\n", "scripts match a copied line up to its end")
 	conf, err = config.Parse(path, []byte(strings.Replace(string(written), "[rights]\n", "[rights]\nadmin = [\"c\"]\n", 1)))
 	require.NoError(t, err, "a script may still insert a setting that join has copied")
-	require.Equal(t, config.Rights{Read: []string{"*"}, Admin: []string{"c"}, Feed: []string{}}, conf.Rights)
+	require.Equal(t, config.Rights{Read: []string{"*"}, Admin: []string{"c"}, Feed: []string{"f"}}, conf.Rights)
 
 	server := remote.Stream{Dialer: adminDialer(c.conf, reader), Address: at(0)}
 	defer server.Close()

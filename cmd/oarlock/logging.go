@@ -81,7 +81,7 @@ func (l *serverLog) reload() {
 
 func sameRights(a, b config.Rights) bool {
 	return slices.Equal(a.Read, b.Read) && slices.Equal(a.Write, b.Write) && slices.Equal(a.Admin, b.Admin) &&
-		slices.Equal(a.Feed, b.Feed) && (a.Feed == nil) == (b.Feed == nil)
+		slices.Equal(a.Feed, b.Feed)
 }
 
 // levelSwitch is a slog.Handler that filters each line by the levels that are current when the line is written.

@@ -108,11 +108,7 @@ func TestOperatorAddsMovesReplacesAndDrainsWithTLSAndOnlyAsAnAdmin(t *testing.T)
 		oarlock(t, "init", c.path, "--member", fmt.Sprint(id), "--force").succeeds(t)
 		c.start(id)
 	}
-	require.Eventually(t, func() bool { // The note about the feed is no problem.
-		status := reader("status")
-		return status.code == 0 && strings.Contains(status.stderr, "note for servers [1 2 3]: rights.feed is not set")
-	}, time.Minute, 50*time.Millisecond)
-	require.NotContains(t, reader("status", "--json").stdout, "rights.feed")
+	require.Eventually(t, func() bool { return reader("status").code == 0 }, time.Minute, 50*time.Millisecond)
 	writer("shards create", "users").fails(t, exitFailed, "permission denied")
 	admin("shards create", "users", "--count", "4").succeeds(t)
 	writer("shards create", "users", "--count", "4").succeeds(t)

@@ -117,7 +117,6 @@ func parsePoint(text string) (archive.Point, error) {
 // override sets the file's keys in the configuration of the server self.
 func (f settingsFile) override(c *config.Config, self raft.ServerID) error {
 	used, _ := f.keysFor(c, self)
-	ofProgram := c.Rights
 	if slices.ContainsFunc(used, func(key string) bool { return strings.HasPrefix(key, "rights.") }) {
 		c.Rights = config.Rights{} // The file must show all who have access.
 	}
@@ -125,12 +124,6 @@ func (f settingsFile) override(c *config.Config, self raft.ServerID) error {
 		if err := f.overrideKey(c, key); err != nil {
 			return f.locate(err)
 		}
-	}
-	switch {
-	case ofProgram.Limited() && !c.Rights.Limited():
-		return f.invalid("rights", "replaces the program's rights but lists no client, so all would have full access; list the clients")
-	case ofProgram.Feed != nil && c.Rights.Feed == nil:
-		return f.invalid("rights.feed", "is missing: [rights] replaces the program's rights, which say who may read the feed; set it too")
 	}
 	return nil
 }

@@ -134,15 +134,16 @@ func TestRightsOfSettingsFileReplaceThoseOfTheProgram(t *testing.T) {
 	for text, want := range map[string]config.Rights{
 		"# only a comment": {Admin: []string{"old"}, Feed: []string{"old"}},
 		"\ufeff[rights]\r\nread = ['new']\r\nfeed = []\r\n": {Read: []string{"new"}, Feed: []string{}},
+		"rights.read = ['new']":                             {Read: []string{"new"}},
 	} {
 		c, err := read(text)
 		require.NoError(t, err)
 		require.Equal(t, want, c.Rights)
 	}
-	_, err := read("rights.read = []")
-	require.ErrorContains(t, err, "all would have full access")
-	_, err = read("rights.read = ['new']")
-	require.ErrorContains(t, err, "rights.feed: is missing")
+	for _, text := range []string{"rights.read = []", "[rights]\n# read = ['gone']"} {
+		_, err := read(text)
+		require.ErrorContains(t, err, "rights: lists no client")
+	}
 }
 
 func TestMistakeInSettingsFileIsReportedWithItsLine(t *testing.T) {

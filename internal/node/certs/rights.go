@@ -18,20 +18,10 @@ const AnyClient = "*"
 type Authorizer struct {
 	Cluster            raft.ClusterID
 	Read, Write, Admin []string
-	// Feed lists the clients that may read the feed, provided that they have the read right. Admin clients always may. If
-	// Feed is nil, the read right is enough.
+	// Feed lists the clients that may read the feed, provided that they have the read right. Admin clients always may.
 	Feed []string
 	// Secret identifies the servers of a cluster that has no certificates. It is nil otherwise.
 	Secret *secret.Secret
-}
-
-// Notes returns warnings about the configured rights, to be shown in the server's status.
-func (a *Authorizer) Notes() []string {
-	if a.Feed != nil || len(a.Read)+len(a.Write) == 0 {
-		return nil
-	}
-	return []string{"rights.feed is not set, so every client that may read can see all commands in the log; " +
-		`list the clients that need the feed there, or "*" for all`}
 }
 
 // Authorize implements server.Authorizer. A connection without TLS has full access if it comes from the server's own
@@ -57,7 +47,7 @@ func (a *Authorizer) Authorize(conn net.Conn) server.Client {
 	}
 	return server.Client{
 		Name: credential + quoteNames(names), Right: right,
-		NoFeed: a.Feed != nil && right != server.RightAdmin && !matches(a.Feed, names),
+		NoFeed: right != server.RightAdmin && !matches(a.Feed, names),
 	}
 }
 
