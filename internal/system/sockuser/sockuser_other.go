@@ -1,0 +1,7 @@
+//go:build !linux
+
+package sockuser
+
+import "net/netip"
+
+func peer(_, _ netip.AddrPort) (uid int, err error) { return 0, ErrUnsupported }
