@@ -156,6 +156,7 @@ func (s *Server) setPeers(g *group, members []raft.Member) {
 	}
 	g.peers = members
 	if changed {
+		s.publishMemberIDs()
 		s.pool.run(s.updateTransportPeers)
 	}
 }

@@ -34,6 +34,7 @@ const (
 // files to its server.
 type watchedTransport struct {
 	*tcp.Transport
+	*access
 	files *certs.Files // nil without TLS
 	notes atomic.Pointer[[]string]
 	// describeBackups is set before a client is served.

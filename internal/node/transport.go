@@ -66,6 +66,11 @@ func (s *Server) openTransport(log persistentlog.PersistentLog, logger *slog.Log
 	if files != nil && onePort || spec.Secret != nil { // TLS accepts client certificates here too, so AdmitServer must verify servers.
 		settings, options.Clients, options.AdmitServer = files.ForClients(), s.serveClient, files.RequireServer
 	}
+	access := s.newAccess(files)
+	options.AdmitDialed = access.admitDialed
+	if files == nil {
+		options.AdmitServer = access.requireOwnUser
+	}
 	if spec.waiting { // Servers that have formatted their stores already dial this one, which is no problem.
 		options.Logger, options.AdmitServer = discardLogger, func(net.Conn) error { return errWaiting }
 	}
@@ -93,7 +98,7 @@ func (s *Server) openTransport(log persistentlog.PersistentLog, logger *slog.Log
 		return nil, err
 	}
 	s.components = append(s.components, t.Close)
-	s.transport, s.store = &watchedTransport{Transport: t, files: files}, identity.Store
+	s.transport, s.store = &watchedTransport{Transport: t, access: access, files: files}, identity.Store
 	if len(spec.Members) == 0 || spec.waiting {
 		return s.transport, nil
 	}

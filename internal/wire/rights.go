@@ -1,6 +1,10 @@
 package wire
 
-import "fmt"
+import (
+	"fmt"
+
+	"github.com/oarlock/oarlock/raft"
+)
 
 // Right is a client's permission level. Each level includes the lower ones.
 type Right uint8
@@ -55,6 +59,9 @@ func (m Method) Right() Right {
 func (m Method) ReadsFeed() bool {
 	return m == MethodFeedRead || m == MethodFeedSnapshot || m == MethodFeedSnapshotRead
 }
+
+// RequestCheck returns an error if a client may not make a request. change is nil unless the request has one.
+type RequestCheck func(method Method, group raft.GroupID, change *raft.MembershipChange) error
 
 // ClientSnapshot is the result of the snapshot method.
 type ClientSnapshot struct {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
 )
 
@@ -30,6 +31,9 @@ type Options struct {
 	// AdmitServer, if not nil, is called with each accepted connection that begins a server's handshake. An error
 	// refuses the connection. Use it to check the certificate if one TLS listener accepts both servers and clients.
 	AdmitServer func(conn net.Conn) error
+	// AdmitDialed, if not nil, is called with each dialed connection after the peer has answered the handshake, and before
+	// any message is sent. An error closes the connection.
+	AdmitDialed func(conn net.Conn, peer raft.ServerID) error
 
 	// ControlBytesMax, EntriesBytesMax and ChunksBytesMax limit the size of the send queues for the three connections
 	// to each peer. Messages that do not fit are dropped. Defaults: 8 MiB, 64 MiB and 1 MiB, respectively.

@@ -155,7 +155,7 @@ func PresentsServerCertificate(ctx context.Context, dial Dial, address string, c
 
 // RequireServer returns an error unless conn, which a listener from Listen has accepted, comes from one of the cluster's servers.
 func (f *Files) RequireServer(conn net.Conn) error {
-	secure := findTLS(conn)
+	secure := FindTLS(conn)
 	switch {
 	case secure == nil && f.orPlain:
 		return nil
@@ -167,9 +167,9 @@ func (f *Files) RequireServer(conn net.Conn) error {
 	return verifyPeer(secure.ConnectionState(), f.owner.Cluster)
 }
 
-// findTLS returns the outermost TLS layer of a connection, or nil. It looks through wrappers, such as those that the
+// FindTLS returns the outermost TLS layer of a connection, or nil. It looks through wrappers, such as those that the
 // transport adds to client connections.
-func findTLS(conn net.Conn) *tls.Conn {
+func FindTLS(conn net.Conn) *tls.Conn {
 	for {
 		switch c := conn.(type) {
 		case *tls.Conn:

@@ -22,6 +22,7 @@ const (
 type revokedList struct {
 	names   map[string]bool // what each line names, normalized by canonicalName
 	serials map[string]bool // the serial numbers that lines with a bare number also stand for, in the same form
+	lines   []string        // the valid lines, in lower case and without comments
 	badLine error           // describes the first invalid line; the valid lines still apply
 	doubt   string          // describes the first valid line that may not revoke what its author meant
 	files   []fileLine      // the lines that look like the file name of a client's certificate
@@ -88,7 +89,7 @@ func parseRevoked(path, content string) revokedList {
 			continue
 		}
 		if name != "" {
-			l.names[name] = true
+			l.names[name], l.lines = true, append(l.lines, text)
 		}
 		if client, ok := strings.CutPrefix(name, ClientFilePrefix); ok && !nameLabel.MatchString(text) {
 			l.files = append(l.files, fileLine{i + 1, client})

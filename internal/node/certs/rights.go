@@ -27,7 +27,7 @@ type Authorizer struct {
 // Authorize implements server.Authorizer. A connection without TLS has full access if it comes from the server's own
 // process, and none if it comes over TCP.
 func (a *Authorizer) Authorize(conn net.Conn) server.Client {
-	secure := findTLS(conn)
+	secure := FindTLS(conn)
 	if _, overTCP := conn.RemoteAddr().(*net.TCPAddr); secure == nil && !overTCP {
 		return server.Client{Right: server.RightAdmin}
 	}

@@ -75,7 +75,7 @@ func admitCallers(listener net.Listener, f *Files, a *Authorizer) {
 		}
 		first := make([]byte, 1)
 		if _, err := conn.Read(first); err == nil && first[0] == '?' {
-			got := admission{Admitted: true, Encrypted: findTLS(conn) != nil, AsServer: f == nil || f.RequireServer(conn) == nil}
+			got := admission{Admitted: true, Encrypted: FindTLS(conn) != nil, AsServer: f == nil || f.RequireServer(conn) == nil}
 			if got.Encrypted {
 				got.Right = a.Authorize(conn).Right
 			}

@@ -37,6 +37,8 @@ type heldCall struct {
 
 func newFakeBackend() *fakeBackend { return &fakeBackend{leader: true, commandBytesMax: 1 << 16} }
 
+func (f *fakeBackend) Restrict(net.Conn) wire.RequestCheck { return nil }
+
 func (f *fakeBackend) IsCatalog(raft.GroupID) bool { return false }
 
 func (f *fakeBackend) Refuses(raft.GroupID, int) error {

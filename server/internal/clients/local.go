@@ -23,7 +23,7 @@ func (c *Service) Connect() net.Conn {
 
 // Enqueue implements wire.LocalServer.
 func (l *localConn) Enqueue(p wire.LocalProposal, done wire.LocalCompletion) wire.LocalTurn {
-	if err := l.served.checkRight(wire.MethodPropose, p.Group); err != nil {
+	if err := l.served.checkRight(wire.MethodPropose, p.Group, nil); err != nil {
 		done.Complete(nil, err)
 		return nil
 	}

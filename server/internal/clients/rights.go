@@ -25,15 +25,21 @@ type Client struct {
 
 // checkRight returns ErrDenied if the client may not call the method. The client is identified at its first request,
 // because a TLS connection has no certificate before that.
-func (k *connection) checkRight(m wire.Method, group raft.GroupID) error {
+func (k *connection) checkRight(m wire.Method, group raft.GroupID, change *raft.MembershipChange) error {
 	if k.client.Right == 0 {
-		k.client.Right = wire.RightAdmin
+		k.client.Right, k.restriction = wire.RightAdmin, k.service.backend.Restrict(k.conn)
 		if a := k.service.options.Authorizer; a != nil {
 			k.client = a.Authorize(k.conn)
 			k.client.Right = max(k.client.Right, wire.RightNone)
 		}
 	}
 	need := m.Right()
+	if k.restriction != nil && need > wire.RightNone {
+		if err := k.restriction(m, group, change); err != nil {
+			k.service.warn("request denied", k.conn, err)
+			return err
+		}
+	}
 	if need == wire.RightWrite && group == wire.CatalogGroup && k.service.backend.IsCatalog(group) {
 		need = wire.RightAdmin
 	}

@@ -99,7 +99,7 @@ func (a *Authority) create() error {
 	}
 	// Each authority has its own name, because two of them share a file while one replaces the other.
 	_, err := a.signAndWrite(Name, "", lifetime, &x509.Certificate{
-		Subject: pkix.Name{CommonName: "oarlock authority " + rand.Text()[:8]},
+		Subject: pkix.Name{CommonName: certs.AuthorityNamePrefix + rand.Text()[:8]},
 		IsCA:    true, MaxPathLenZero: true, KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageCRLSign,
 	})
 	return err

@@ -33,7 +33,7 @@ func Server(cluster raft.ClusterID, id raft.ServerID, hosts []string) (Request, 
 	if err != nil {
 		return Request{}, err
 	}
-	name := fmt.Sprintf("server-%d", id)
+	name := fmt.Sprintf("%s%d", certs.ServerNamePrefix, id)
 	c := &x509.Certificate{
 		Subject: pkix.Name{CommonName: name}, URIs: []*url.URL{uri},
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},

@@ -14,6 +14,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -24,6 +25,8 @@ import (
 	"testing/synctest"
 	"time"
 	"unsafe"
+
+	"github.com/oarlock/oarlock/internal/system/sockuser"
 )
 
 //go:linkname startRuntime runtime.virtualStart
@@ -123,6 +126,7 @@ func Run(t *testing.T, seed uint64, dir string, test func(*System)) {
 		s.began, s.collect = time.Now(), make(chan struct{}, 1)
 		hookDial, hookListen, hookNotify = s.dial, s.listen, notify
 		hookLookup = s.lookup
+		sockuser.Peer = func(_, _ netip.AddrPort) (int, error) { return os.Geteuid(), nil } // All processes have one user.
 		s.hookDisks()
 		go s.collectGarbage()
 		test(s)
