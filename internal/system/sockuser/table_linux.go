@@ -1,3 +1,5 @@
+//go:build !oarlock_portable
+
 package sockuser
 
 import (
