@@ -110,14 +110,17 @@ func TestSecretProtectsASharedPortAndLeavesItsTLSToTheApplication(t *testing.T) 
 
 	parsed, err := secret.FromOption(token)
 	require.NoError(t, err)
-	posing, err := parsed.Over(new(dialer.Dialer).Dial, false)(ctx, address)
-	require.NoError(t, err)
-	defer posing.Close()
-	_, err = io.WriteString(posing, wire.PeerMagic)
-	require.NoError(t, err)
-	for !strings.Contains(<-log, `the token of \"app\" has connected as a server`) {
-		require.NoError(t, ctx.Err())
-	}
+	// A server logs at most one refusal a second, so the caller tries again.
+	testcluster.Wait(t, "the refusal in the log", func() bool {
+		posing, err := parsed.Over(new(dialer.Dialer).Dial, false)(ctx, address)
+		require.NoError(t, err)
+		defer posing.Close()
+		_, err = io.WriteString(posing, wire.PeerMagic)
+		require.NoError(t, err)
+		_, err = posing.Read(make([]byte, 1))
+		require.Error(t, err)
+		return len(log) > 0 && strings.Contains(<-log, `the token of \"app\" has connected as a server`)
+	})
 }
 
 // logLines passes on the lines of a logger, and drops those that find no room.
