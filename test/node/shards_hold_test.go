@@ -48,6 +48,9 @@ func TestSetThatIsCreatedDuringAHoldFollowsTheOthers(t *testing.T) {
 	c := startHeld(t, 1)
 	c.create("during", 1)
 	c.requireVersion("during", 2, true)
+	require.NoError(t, c.Any().DeleteShards(c.ctx, "during"))
+	c.create("during", 1) // It begins above the old fencing tokens, and so from a snapshot.
+	c.requireVersion("during", 2, true)
 	_, err := c.Any().Upgrade(c.ctx, oarlock.UpgradeRelease)
 	require.NoError(t, err)
 	c.create("after", 1)
