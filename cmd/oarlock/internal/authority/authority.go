@@ -136,9 +136,9 @@ func (a *Authority) Sign(r Request, terms Terms) (expires time.Time, warnings []
 	if old != nil {
 		warnings = a.losses(path+".crt", old, c, terms)
 	}
-	// Record first, because the renaming destroys the old number.
+	// Record first, because the renaming destroys the old number, and --revoke would miss a number without a record.
 	if err := a.record(r.Name, old, c); err != nil {
-		warnings = append(warnings, err.Error())
+		return time.Time{}, nil, errors.Join(err, os.Remove(path+".key"+suffix), os.Remove(path+".crt"+suffix))
 	}
 	for _, file := range []string{path + ".key", path + ".crt"} { // Servers keep the old pair until both files match.
 		if err := os.Rename(file+suffix, file); err != nil {

@@ -43,7 +43,7 @@ func (a *Authority) record(name string, replaced, issued *x509.Certificate) erro
 		lines = line("replaced", replaced) + lines
 	}
 	if err := appendText(a.Path(serialsFile), lines); err != nil {
-		return fmt.Errorf("cannot record the serial numbers: %w; add these lines to the file:\n%s", err, strings.TrimSpace(lines))
+		return fmt.Errorf("%s.crt was not written, because its serial number cannot be recorded: %w; make that file writable", a.Path(name), err)
 	}
 	return nil
 }

@@ -4,6 +4,7 @@ import (
 	"crypto/x509"
 	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -84,12 +85,30 @@ func TestEachReplacedSerialIsRecordedOrReported(t *testing.T) {
 	revoked, _ := files.Digests()
 	require.Regexp(t, "^3 ", revoked, "each line can be copied to the list of revoked names")
 
-	require.NoError(t, os.Mkdir(a.Path(serialsFile), 0o700))
-	_, warnings := signServer(t, a, 1, Terms{}, "one")
-	require.Regexp(t, "cannot record.*\n"+line("replaced", third), warnings)
 	require.NoError(t, os.WriteFile(a.Path("server-1.crt"), nil, 0o600))
-	_, warnings = signServer(t, a, 1, Terms{}, "one")
+	_, warnings := signServer(t, a, 1, Terms{}, "one")
 	require.Contains(t, warnings, "server-1.crt are lost")
+}
+
+func TestNoCertificateIsWrittenWithoutARecordOfItsSerial(t *testing.T) {
+	a := newAuthority(t)
+	old, _ := signServer(t, a, 1, Terms{}, "one")
+	require.NoError(t, os.Remove(a.Path(serialsFile)))
+	require.NoError(t, os.Mkdir(a.Path(serialsFile), 0o700))
+	before, err := filepath.Glob(a.Path("*"))
+	require.NoError(t, err)
+	for _, id := range []raft.ServerID{1, 2} {
+		r, err := Server(raft.ClusterID{1}, id, []string{"one"})
+		require.NoError(t, err)
+		_, _, err = a.Sign(r, Terms{})
+		require.ErrorContains(t, err, "cannot be recorded")
+	}
+	after, err := filepath.Glob(a.Path("*"))
+	require.NoError(t, err)
+	require.Equal(t, before, after)
+	pair, err := a.read("server-1")
+	require.NoError(t, err)
+	require.Equal(t, old.SerialNumber, pair.Leaf.SerialNumber)
 }
 
 func TestRevocationDoesNotGarbleAListInUTF16(t *testing.T) {
