@@ -353,10 +353,13 @@ func readBackupStart(path string, whole bool) *backupStart {
 	return &found
 }
 
-// read fills in s from the first group of a set, and returns the errors of reading. An entry that it cannot decode only
-// sets s.err, because the backup is still intact.
+// read fills in s from the first group of a set, apart from the catalog, and returns the errors of reading. An entry that it
+// cannot decode only sets s.err, because the backup is still intact.
 func (s *backupStart) read(set *backup.SetReader) error {
 	r, err := set.Next()
+	if err == nil && set.IsSet() && r.Info().Snapshot.Group == wire.CatalogGroup { // Its level can be lower than the others'.
+		r, err = set.Next()
+	}
 	if err != nil {
 		return err
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/system/osfile"
 	"github.com/oarlock/oarlock/internal/testcluster"
+	"github.com/oarlock/oarlock/internal/wire"
 )
 
 func TestArchiveWithAnEarlyEndIsAcceptedOnlyWithPartial(t *testing.T) {
@@ -85,4 +86,15 @@ func TestCompleteBackupThatIsNotRecordedHasItsOwnStatus(t *testing.T) {
 	require.Equal(t, exitNoResult, exitStatus("", err))
 	_, err = backup.Check(&out.written)
 	require.NoError(t, err)
+}
+
+func TestBackupWithShardsShowsTheLevelOfGroup1(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	c, file := startedCluster(t, 1), filepath.Join(t.TempDir(), "all.backup")
+	c.createKeyValueShards("users", 1)
+	oarlock(t, "backup", c.path, file).succeeds(t)
+	for _, flag := range []string{"--info", "--check"} {
+		require.Contains(t, oarlock(t, "backup", flag, file).succeeds(t), fmt.Sprint("the backup has level ", wire.LevelMax))
+	}
 }
