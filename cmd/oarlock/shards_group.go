@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/inspect"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -77,16 +78,16 @@ type shardFilter struct {
 func newGroupList() *cobra.Command {
 	var f shardFilter
 	c := new(memberFlags).newAdminCommand("list [CONFIG]", "List the shards and their servers", "", func(g *adminCall, _ []string) error {
-		var observed map[raft.GroupID]string
-		var incomplete error
-		if f.problems {
-			observed, incomplete = g.observeShardProblems()
-		}
-		rows, err := f.selectShards(g, observed)
+		sets, err := f.selectSets(g)
 		if err != nil {
 			return err
 		}
-		return cmp.Or(f.printPage(g, rows), incomplete)
+		var observed map[raft.GroupID]string
+		var incomplete error
+		if f.problems && len(sets) > 0 {
+			observed, incomplete = observedProblems(g.cluster.Observe(0, probeTimeout, true).Shards)
+		}
+		return cmp.Or(f.printPage(g, f.selectShards(sets, observed)), incomplete)
 	})
 	c.Flags().StringVar(&f.set, "set", "", "list only the shards of this set")
 	c.Flags().Uint64Var(&f.server, "server", 0, "list only the shards that server `ID` has or is to get")
@@ -96,14 +97,16 @@ func newGroupList() *cobra.Command {
 	return c
 }
 
-func (f *shardFilter) selectShards(g *adminCall, observed map[raft.GroupID]string) (rows []shardRow, err error) {
-	sets := make([]client.ShardSetInfo, 1)
+func (f *shardFilter) selectSets(g *adminCall) ([]client.ShardSetInfo, error) {
 	if f.set == "" {
-		sets, err = g.client.ListShards(g.ctx)
-	} else {
-		sets[0], err = g.findSet(f.set)
+		return g.client.ListShards(g.ctx)
 	}
-	rows = []shardRow{}
+	set, err := g.findSet(f.set)
+	return []client.ShardSetInfo{set}, err
+}
+
+func (f *shardFilter) selectShards(sets []client.ShardSetInfo, observed map[raft.GroupID]string) []shardRow {
+	rows := []shardRow{}
 	for _, set := range sets {
 		for _, s := range set.Shards {
 			s.Problem = cmp.Or(s.Problem, observed[s.Group])
@@ -112,15 +115,14 @@ func (f *shardFilter) selectShards(g *adminCall, observed map[raft.GroupID]strin
 			}
 		}
 	}
-	return rows, err
+	return rows
 }
 
-// observeShardProblems returns the problems that `oarlock status` shows. The catalog knows only which servers are down, not
+// observedProblems returns the problems that `oarlock status` shows. The catalog knows only which servers are down, not
 // which replicas have stopped. With an error, there may be further problems.
-func (g *adminCall) observeShardProblems() (_ map[raft.GroupID]string, incomplete error) {
-	shards := g.cluster.Observe(0, probeTimeout, true).Shards
-	if shards == nil {
-		return nil, nil
+func observedProblems(shards *inspect.Shards) (_ map[raft.GroupID]string, incomplete error) {
+	if shards == nil { // The caller has found a set, so the servers that have it were too slow.
+		shards = &inspect.Shards{Failure: errors.New("no server has reported its shards")}
 	}
 	if shards.Failure != nil {
 		incomplete = withCode(exitNoResult, fmt.Errorf("the list may be incomplete: %w; see `oarlock status`", shards.Failure))

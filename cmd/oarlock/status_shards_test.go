@@ -67,3 +67,13 @@ func TestGroupListShowsAStoppedShardWhoseServerIsUp(t *testing.T) {
 		return nil
 	})
 }
+
+func TestGroupListHasNoResultIfTheShardsCannotBeObserved(t *testing.T) {
+	for _, shards := range []*inspect.Shards{nil, {Failure: errors.New("no copy of the catalog")}} {
+		_, incomplete := observedProblems(shards)
+		require.ErrorContains(t, incomplete, "the list may be incomplete")
+		require.Equal(t, exitNoResult, exitStatus("oarlock group list", incomplete))
+	}
+	_, incomplete := observedProblems(new(inspect.Shards))
+	require.NoError(t, incomplete)
+}
