@@ -66,6 +66,17 @@ func TestUsageFollowsRandomCommandsTheirUndoAndRestores(t *testing.T) {
 	}
 }
 
+func TestQuarantinedReplicaShowsNoRows(t *testing.T) {
+	type state struct{ Notes Table[int, string] }
+	applier := apply.New(t.Context(), apply.Config{Group: 1, Machine: ModelOf(new(state)).New()})
+	page, err := applier.Rows(wire.RowsRequest{})
+	require.NoError(t, err)
+	require.Equal(t, wire.RowsOfGo, page.Format)
+	applier.Refuse(wire.ErrQuarantined)
+	_, err = applier.Rows(wire.RowsRequest{})
+	require.ErrorIs(t, err, wire.ErrQuarantined)
+}
+
 func TestSamplesEstimateTheTimeOfQuickAndSlowCalls(t *testing.T) {
 	random := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
 	var u commandUsage
