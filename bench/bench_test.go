@@ -43,7 +43,7 @@ func TestEveryLibraryIsMeasured(t *testing.T) {
 		"pauses -systems map,disk -records 10",
 		"records -records 100",
 		"rows -records 100",
-		"queries -records 10 -rounds 1",
+		"views -records 10 -rounds 1",
 		"fleet -systems table -records 10 -turn 10ms",
 		"upkeep -rows backup,space -records 10 -rounds 1",
 	} {

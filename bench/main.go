@@ -86,7 +86,7 @@ func (b *bench) flags() *flag.FlagSet {
 	f.IntVar(&b.crowdClients, "clients", 1000, "number of clients (table crowd)")
 	f.IntVar(&b.objects, "objects", 100_000, "number of objects in a Python dict")
 	f.IntVar(&b.records, "records", 1_000_000, "number of records in a Go map, and in a table")
-	f.IntVar(&b.rounds, "rounds", 0, "number of rounds (tables crashes, queries and upkeep; default: up to 20)")
+	f.IntVar(&b.rounds, "rounds", 0, "number of rounds (tables crashes, upkeep and views; default: up to 20)")
 	f.Usage = func() {
 		rows := [][]string{{"table", "rows", "systems"}}
 		for _, t := range slices.Concat(tables, unpublished) {

@@ -255,6 +255,6 @@ var unpublished = []table{
 		},
 		ratios: []ratio{{title: "÷ certificates", of: "secret", to: []string{"certificates"}}},
 	},
-	{name: "queries", once: measureQueries, rows: queriesRows, paired: true},
+	{name: "views", once: measureQueries, rows: queriesRows, paired: true},
 	{name: "upkeep", once: measureUpkeep, rows: upkeepRows, paired: true},
 }

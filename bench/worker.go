@@ -91,7 +91,7 @@ func runWorker(argument string) error {
 		return j.serveShop()
 	case "rows":
 		return j.serveRows()
-	case "queries":
+	case "views":
 		return j.serveQueries()
 	}
 	t, err := j.open()

@@ -69,7 +69,7 @@ func (t *trial) measureQueriesAt(size int, rows []row) (cells [][]string, err er
 	}
 	workers := make([]*process, len(sites))
 	for i, s := range sites {
-		if workers[i], err = s.startWorker(s.system, job{Kind: "queries", Path: s.path("data"), Endpoints: addresses[i : i+1], Records: size}); err != nil {
+		if workers[i], err = s.startWorker(s.system, job{Kind: "views", Path: s.path("data"), Endpoints: addresses[i : i+1], Records: size}); err != nil {
 			return nil, err
 		}
 		if err := workers[i].ask(new(float64), "commands", 0.01); err != nil { // No turn may overlap with the other's filling.
@@ -116,9 +116,9 @@ func (j job) serveQueries() (err error) {
 		return o, nil
 	})
 	s.scan = oarlock.NewQuery(s.model, "scan", s.sumOrders)
-	s.node, err = oarlock.Run(ctx, oarlock.Options{
-		Cluster: "shop", ID: 1, Dir: j.Path, Machine: s.model.New(), Settings: map[string]string{"log.kind": "memory"},
-	}, oarlock.Member{ID: 1, Address: j.Endpoints[0]})
+	s.node, err = oarlock.Create(oarlock.Options{
+		Cluster: "shop", ID: 1, Dir: j.Path, Address: j.Endpoints[0], Machine: s.model.New(), Settings: map[string]string{"log.kind": "memory"},
+	})
 	if err != nil {
 		return err
 	}
