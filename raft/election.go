@@ -48,6 +48,9 @@ type electionState struct {
 
 	votes         []vote // votes are the responses in the current election or pre-vote.
 	previousVotes []vote // previousVotes are the responses in the previous attempt. Only Status uses them.
+
+	askedAt time.Duration // askedAt is when the latest requests were sent.
+	doubted []peer        // doubted are the old copies in the current attempt, which may include this server.
 }
 
 type vote struct {
@@ -234,20 +237,19 @@ func (n *Node) startElection(now time.Duration, forced bool) {
 func (n *Node) resetVotes(now time.Duration) {
 	n.election.archiveVotes()
 	n.election.postponedUntil = 0
+	n.election.doubted = nil
 	n.restartElectionTimer(now)
 }
 
 func (n *Node) requestVotes(t MessageType, term Term, forced bool) {
+	n.election.askedAt = max(n.clock.now, 0)
 	for _, member := range n.membership().Members() {
 		if n.isSelf(member) || !n.membership().IsVoter(member.ID, member.Store) {
 			continue
 		}
-		m := Message{
-			Type: t, To: member.ID, ToStore: member.Store, Term: term, Forced: forced,
-			LastIndex: n.terms.last(), LastTerm: n.terms.lastTerm(),
-		}
+		m := n.withOwnLog(Message{Type: t, To: member.ID, ToStore: member.Store, Term: term, Forced: forced})
 		if t == MessagePreVoteRequest {
-			m.setAskedAt(max(n.clock.now, 0))
+			m.setAskedAt(n.election.askedAt)
 			n.queueMessage(m, 0) // A pre-vote only proposes a term, so it need not wait for a save.
 			continue
 		}
@@ -262,6 +264,7 @@ func (n *Node) requestVotes(t MessageType, term Term, forced bool) {
 func (n *Node) handlePreVoteRequest(now time.Duration, m *Message) {
 	n.notifyIfRemoved(m)
 	n.campaignAfterRefusal(now, m)
+	n.judgeCandidate(m)
 	isSavingVoteForSender := n.hardState.Vote == m.From && n.saves.pendingSeq(n.saves.hardStateSeq) != 0
 	switch {
 	case n.hardState.Lost:
@@ -270,16 +273,20 @@ func (n *Node) handlePreVoteRequest(now time.Duration, m *Message) {
 		n.rejectVote(m, MessagePreVoteResponse, "its term is not newer")
 	case n.keepsLeader(now, m):
 		n.rejectVote(m, MessagePreVoteResponse, "there is a leader")
+	case n.weigh(m) == countsNever:
+		n.rejectVote(m, MessagePreVoteResponse, "its log may have another history")
 	case !n.isLogUpToDate(m.LastIndex, m.LastTerm):
 		n.rejectVote(m, MessagePreVoteResponse, "its log is behind")
 	case isSavingVoteForSender:
 		// Do not answer. A new vote would wait behind the one that is too late, so the candidate would only use up a term.
 	default:
-		response := Message{Type: MessagePreVoteResponse, To: m.From, ToStore: m.FromStore, Term: m.Term}
+		response := n.grantOf(m, MessagePreVoteResponse)
 		response.setAskedAt(m.askedAt())
 		response.setSyncTime(n.delays.sync.median())
 		n.queueMessage(response, 0)
-		n.yieldCampaign(now, m)
+		if !response.doubtsCandidate() { // An old copy must not hold up a server that can win without it.
+			n.yieldCampaign(now, m)
+		}
 	}
 }
 
@@ -329,6 +336,8 @@ func (n *Node) handleVoteRequest(now time.Duration, m *Message) {
 		n.rejectVote(m, MessageVoteResponse, "already voted in this term")
 	case n.role == RoleLeader || followsAnother:
 		n.rejectVote(m, MessageVoteResponse, "the term has a leader")
+	case n.weigh(m) == countsNever:
+		n.rejectVote(m, MessageVoteResponse, "its log may have another history")
 	case !n.isLogUpToDate(m.LastIndex, m.LastTerm):
 		n.rejectVote(m, MessageVoteResponse, "its log is behind")
 	default:
@@ -337,7 +346,7 @@ func (n *Node) handleVoteRequest(now time.Duration, m *Message) {
 		n.learnTimeout(m.From, max(m.neededTimeout(), n.delays.needed), n.delays.network)
 		n.trace(Trace{Kind: TraceVoteGranted, Server: m.From})
 		n.election.votedAt = now
-		n.sendAfterHardState(Message{Type: MessageVoteResponse, To: m.From, ToStore: m.FromStore, Term: m.Term}, 0)
+		n.sendAfterHardState(n.grantOf(m, MessageVoteResponse), 0)
 	}
 }
 
@@ -346,7 +355,9 @@ func (n *Node) rejectVote(m *Message, t MessageType, reason string) {
 	if n.hardState.Term == 0 {
 		return // Do not respond: this server has lost its whole log, and peers drop a response without a term.
 	}
-	n.sendAfterHardState(Message{Type: t, To: m.From, ToStore: m.FromStore, Term: n.hardState.Term, Reject: true}, 0)
+	response := n.withOwnLog(Message{Type: t, To: m.From, ToStore: m.FromStore, Term: n.hardState.Term, Reject: true})
+	response.setAskedAt(m.askedAt())
+	n.sendAfterHardState(response, 0)
 }
 
 // adoptNewerTerm reports whether m has a newer term. If the sender is a member, this server becomes a follower in that
@@ -376,7 +387,10 @@ func (n *Node) handlePreVoteResponse(now time.Duration, m *Message) {
 	if granted && m.Term != n.hardState.Term+1 {
 		return // The grant is late: it answers the proposal of another term.
 	}
-	n.election.recordVote(m.From, m.FromStore, granted)
+	if m.askedAt() != n.election.askedAt && n.showsOldCopy(m) {
+		return // The response answers an earlier attempt, so a mark may just be newer than the log that it was compared with.
+	}
+	n.recordResponse(m)
 	if granted && !m.FromWitness {
 		n.election.fullPreVote = true
 	}
@@ -384,7 +398,7 @@ func (n *Node) handlePreVoteResponse(now time.Duration, m *Message) {
 }
 
 func (n *Node) countPreVotes(now time.Duration) {
-	if n.election.fullPreVote && n.quorum().isReached(func(v Member) bool { return n.election.hasVoted(v, true) }) {
+	if n.election.fullPreVote && n.hasEnoughVotes() {
 		// The server may have become ineligible since it sent the pre-vote requests.
 		isEligible := n.canCampaign() || n.mayCampaignStateless() || n.mayCampaignAsWitness()
 		if !isEligible {
@@ -405,7 +419,7 @@ func (n *Node) handleVoteResponse(now time.Duration, m *Message) {
 	if n.role != RoleCandidate || m.Term != n.hardState.Term {
 		return
 	}
-	n.election.recordVote(m.From, m.FromStore, !m.Reject)
+	n.recordResponse(m)
 	n.countVotes(now)
 }
 
@@ -419,7 +433,7 @@ func (n *Node) countOwnVote(now time.Duration) {
 }
 
 func (n *Node) countVotes(now time.Duration) {
-	if n.quorum().isReached(func(v Member) bool { return n.election.hasVoted(v, true) }) {
+	if n.hasEnoughVotes() {
 		n.becomeLeader(now)
 		return
 	}

@@ -144,7 +144,7 @@ type Message struct {
 	// PreVoteResponse that grants the vote repeats that term.
 	Term Term
 
-	// LastIndex and LastTerm are the last entry of the candidate's log in vote and pre-vote requests. In a TransferRequest
+	// LastIndex and LastTerm are the last entry of the sender's log in vote and pre-vote messages. In a TransferRequest
 	// they are the last entry that the successor must have. In append and heartbeat responses they are the last entry of
 	// the follower's log, durable or not; an append response omits LastTerm. In a Refusal that tells a server of its
 	// removal they are the membership entry that removed it.
@@ -255,9 +255,17 @@ func (m *Message) setWitnessNeeds(index Index) { m.HintIndex = index }
 func (m *Message) readNumber() uint64          { return uint64(m.Round) }
 func (m *Message) setReadNumber(number uint64) { m.Round = Round(number) }
 
-// askedAt returns when a PreVoteRequest was sent, by the candidate's clock. A granted pre-vote repeats it.
+// askedAt returns when a PreVoteRequest was sent, by the candidate's clock. The response repeats it.
 func (m *Message) askedAt() time.Duration      { return time.Duration(m.Round) }
 func (m *Message) setAskedAt(at time.Duration) { m.Round = Round(at) }
+
+// lastLeader returns, for a vote or pre-vote message, the Origin.Leader of LastTerm, or a constant such as leaderUnknown.
+func (m *Message) lastLeader() uint64          { return uint64(m.HintIndex) }
+func (m *Message) setLastLeader(leader uint64) { m.HintIndex = Index(leader) }
+
+// doubtsCandidate reports whether the sender of a granted vote or pre-vote takes the candidate for an old copy.
+func (m *Message) doubtsCandidate() bool          { return m.Forced }
+func (m *Message) setDoubtsCandidate(doubts bool) { m.Forced = doubts }
 
 // syncTime returns how long saves take on the sender of a HeartbeatResponse or of a granted pre-vote.
 func (m *Message) syncTime() time.Duration     { return time.Duration(m.Time) }

@@ -49,6 +49,9 @@ type Node struct {
 	reportedRemoval Mark
 	forwarded       forwardedReads
 
+	lineage        Lineage
+	lineageChanges uint64
+
 	transferBackoff transferBackoff
 	decline         declinePeriod
 	diskFull        bool // diskFull is true if this server's disk has no space left except the reserve.

@@ -25,6 +25,18 @@ func (q quorum) isReached(ok func(Member) bool) bool {
 	return len(q.voterSets[0]) > 0
 }
 
+// isUnanimous reports whether every voter of each voter set satisfies ok.
+func (q quorum) isUnanimous(ok func(Member) bool) bool {
+	for _, half := range q.voterSets {
+		for _, v := range half {
+			if !ok(v) {
+				return false
+			}
+		}
+	}
+	return len(q.voterSets[0]) > 0
+}
+
 // majorityValue returns the largest value that a majority of each voter set has reached. For match indexes, the result
 // is the candidate commit index. For rounds, it is the confirmed round.
 func (q quorum) majorityValue(value func(Member) uint64) uint64 {

@@ -23,6 +23,7 @@ type leaderState struct {
 	// this process.
 	confirmedAt   time.Duration
 	leaseEnd      time.Duration
+	hasOrigin     bool      // hasOrigin is true once the Lineage has this term.
 	leaseDisabled bool      // leaseDisabled is true once a transfer has started in this term.
 	transfer      *transfer // transfer is the leadership transfer in progress, or nil.
 	// These three fields are the earliest times for an automatic transfer, one for each cause.

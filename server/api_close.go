@@ -50,12 +50,15 @@ func (s *Server) close(closeParts, transfer bool) error {
 			c.wait(p.done, p.describe)
 		}
 	} else {
+		until := s.clock.Now() + s.options.CloseTimeout - s.options.CloseTimeout/4
 		if transfer {
-			until := s.clock.Now() + s.options.CloseTimeout - s.options.CloseTimeout/4
 			s.transferBeforeClose(c)
 			s.snapshotBeforeClose(c, until)
 		}
 		s.closeErr = s.shutDown(c, closeParts)
+		if transfer && !c.timedOut {
+			c.waitFor(runAsync(func() { s.saveLineagesAfterStop(until) }), "a write of a local record has not returned")
+		}
 	}
 	if s.unfinishedSteps = c.awaitUnfinished(); len(s.unfinishedSteps) > 0 {
 		logqueue.Of(s.options.Logger).Flush(logFlushTimeout)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/contradiction"
+	"github.com/oarlock/oarlock/internal/lineage"
 	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
@@ -164,7 +165,7 @@ func (s *shared) removeGroupFiles(id raft.GroupID, names ...string) error {
 		}
 	}
 	if records, ok := snapshots.(persistentlog.Records); ok {
-		own := []string{wire.CheckRecordName, snapshotHashesRecord, checkHashesRecord, lastBackupRecord, contradiction.RecordName}
+		own := []string{wire.CheckRecordName, snapshotHashesRecord, checkHashesRecord, lastBackupRecord, contradiction.RecordName, lineage.RecordName}
 		for _, name := range slices.Concat(apply.StateRecords(), own, names) {
 			if err := records.DeleteRecord(id, name); err != nil {
 				return err

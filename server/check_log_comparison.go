@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/lineage"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -32,6 +33,8 @@ type logAnswer struct {
 	Round    raft.Round  `msgpack:"round"` // the leader's latest heartbeat round
 	// Committed is true if the leader has committed an entry of its own term.
 	Committed bool `msgpack:"committed"`
+	// Origins are the leader's. They can show a second history if the entries are compacted.
+	Origins lineage.Origins `msgpack:"origins,omitempty"`
 }
 
 // termRound is a heartbeat round of one leader.
@@ -270,7 +273,7 @@ func (c *logComparison) receiveQuestion(m *raft.Message, body []byte) error {
 	}
 	answer := logAnswer{
 		Question: q, Match: r.node.LastPossibleMatch(q.From), First: st.First, Round: c.sent.round,
-		Committed: r.term == q.Term && r.hasCommittedInTerm(),
+		Committed: r.term == q.Term && r.hasCommittedInTerm(), Origins: lineage.Encode(r.node.Lineage()).Origins,
 	}
 	c.withChain(answer.Match, func(chain uint64) {
 		answer.Chain = chain
@@ -329,9 +332,11 @@ func (c *logComparison) judgeAnswer(m *raft.Message, a logAnswer) {
 func (c *logComparison) compareChains(m raft.Message, a logAnswer) {
 	c.withChain(a.Match, func(chain uint64) {
 		known := chain != 0 && a.Chain != 0
-		switch {
+		switch byOrigins := c.r.node.ContradictedByOrigins(a.Origins.Decode()); {
 		case known && chain != a.Chain:
 			c.r.contradicted.dispute(&m, a.Question.Term, a.Match.Index)
+		case !known && byOrigins != 0:
+			c.r.contradicted.dispute(&m, a.Question.Term, byOrigins)
 		case c.pending:
 			c.finish(known)
 		}

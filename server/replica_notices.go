@@ -31,6 +31,8 @@ const (
 	topicReceipt        noticeTopic = 49               // no value; the receiver's large messages are arriving over a congested link
 	topicSuccessor      noticeTopic = 50               // a successorNotice
 	topicTrial          noticeTopic = 51               // a trialNotice
+	topicLineage        noticeTopic = 52               // a lineageNotice
+	topicOldCopy        noticeTopic = 53               // no value; the sender takes the receiver's store for an old copy
 )
 
 // replicaNotices has the handlers that run in a turn. They get the encoded value, and return an error if it is malformed.
@@ -44,6 +46,8 @@ var replicaNotices = map[noticeTopic]func(r *replica, m *raft.Message, body []by
 	topicLastBackup:     func(r *replica, m *raft.Message, b []byte) error { return r.lastBackup.receive(m, b) },
 	topicSuccessor:      func(r *replica, m *raft.Message, b []byte) error { return r.successor.receive(r.now, m, b) },
 	topicTrial:          func(r *replica, m *raft.Message, b []byte) error { return r.trials.receive(r.now, m, b) },
+	topicLineage:        func(r *replica, m *raft.Message, b []byte) error { return r.lineage.receive(m, b) },
+	topicOldCopy:        func(r *replica, m *raft.Message, _ []byte) error { r.node.Suspected(m); return nil },
 	topicCommitRequest: func(r *replica, m *raft.Message, _ []byte) error {
 		r.commitNotices.receiveRequest(r.now, m)
 		return nil

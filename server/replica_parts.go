@@ -71,6 +71,7 @@ func (r *replica) listParts() []part {
 		&r.contradicted,  // stops a replica whose log belongs to another history
 		&r.suspension,    // holds back a replica that starts with the record of that
 		&r.comparison,    // compares the log with the leader's after a start
+		&r.lineage,       // keeps what shows that a store is an old copy
 		&r.feed,          // the readers of the feed
 		&r.upgrades,      // versions and schemas
 		&r.proposals,     // packs proposals into blocks
@@ -121,6 +122,7 @@ type namedParts struct {
 	contradicted  contradictions
 	suspension    suspension
 	comparison    logComparison
+	lineage       lineageKeeper
 	feed          feedReaders
 	upgrades      upgrades
 	proposals     proposalQueue

@@ -79,6 +79,8 @@ func TestIdleGroupsHaveNoTurnsEvenWithAServerDown(t *testing.T) {
 		c := startQuiet(t, groups)
 		requireIdle := func() {
 			require.Zero(t, c.countAwake())
+			time.Sleep(groups * time.Second) // The groups write their last marks, one after another.
+			require.Zero(t, c.countAwake())
 			s := c.members[0].server
 			turns, sent := server.CountTurns(s), s.Status().Transport.SentMessages
 			time.Sleep(3 * time.Second)

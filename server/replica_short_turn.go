@@ -25,7 +25,7 @@ func isBackground(p part) bool {
 		*stateReplacement, *stateChecks, *checkLeader, *stateHashes, *quarantine, *replayChecks, *contradictions, *suspension,
 		*snapshotter, *closeSnapshot, *snapshotFetcher, *outgoingStreams, *logRetention, *spaceWatch,
 		*upgrades, *inspection, *releaseGuard, *wayBack, *lastBackup, *rollbacks,
-		*quietMode, *gateCheck, *inflightProposals, *saveQueue, *oversizedEntries, *feedReaders, *slowness:
+		*quietMode, *gateCheck, *inflightProposals, *saveQueue, *oversizedEntries, *feedReaders, *lineageKeeper, *slowness:
 		return true
 	}
 	return false

@@ -67,6 +67,9 @@ func Run(p *Plan, o RunOptions) *Result {
 	if w.failure == nil && p.restoresVolumes {
 		w.runRestoredVolumes()
 	}
+	if w.failure == nil && p.restoresVolumes && mixHash(p.Seed, 155)%2 == 0 {
+		w.runOldCopies()
+	}
 	return w.result()
 }
 

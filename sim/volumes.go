@@ -46,8 +46,10 @@ type logSummary struct {
 	chain                 uint64
 }
 
-// runRestoredVolumes runs the second cluster, with the timing, sizes and witnesses of the first.
-func (w *world) runRestoredVolumes() {
+func (w *world) runRestoredVolumes() { w.runVolumes(150, (*volumeRun).run) }
+
+// runVolumes runs a scenario in another cluster, with the timing, sizes and witnesses of the first.
+func (w *world) runVolumes(stream uint64, scenario func(*volumeRun)) {
 	p := *w.plan
 	p.Servers, p.Groups, p.Spares = min(max(p.Servers, 3), 5), min(p.Groups, 2), 0
 	p.Clients, p.Calls, p.Faults, p.Orders, p.Priorities = nil, nil, nil, nil, nil
@@ -55,10 +57,10 @@ func (w *world) runRestoredVolumes() {
 	p.Durable, p.syncs, p.witnesses = false, syncNever, p.witnesses[:min(1, len(p.witnesses))]
 	second := newWorld(&p)
 	second.faultsEnded, second.racesEnded, second.fullTrace = true, true, w.fullTrace
-	second.volumes = &volumeRun{world: second, rand: rand.New(rand.NewPCG(p.Seed, 150)), written: make([][]byte, p.Groups)}
+	second.volumes = &volumeRun{world: second, rand: rand.New(rand.NewPCG(p.Seed, stream)), written: make([][]byte, p.Groups)}
 	second.traceBoth("VOLUMES: a second cluster begins")
 	second.schedulePlan()
-	second.volumes.run()
+	scenario(second.volumes)
 	w.failure = second.failure
 	w.addToDigest(second.digest)
 	w.counts.situations[sawContradiction] += second.counts.situations[sawContradiction]
@@ -69,8 +71,9 @@ func (v *volumeRun) run() {
 	v.write(1 + v.rand.IntN(5))
 	v.settle(w.hosts)
 	v.recordFalseContradiction(pick(v.rand, w.hosts...))
-	hosts := slices.Clone(w.hosts)
-	v.rand.Shuffle(len(hosts), func(i, k int) { hosts[i], hosts[k] = hosts[k], hosts[i] })
+	hosts := v.shuffledHosts()
+	// If the servers have had time to record both histories, they need no entries to tell them apart.
+	isRecorded := mixHash(w.plan.Seed, 156)%3 == 0
 	minority := 1 + v.rand.IntN((len(hosts)-1)/2)
 	late, early := hosts[:minority], hosts[minority:]
 	images := map[*host]*store{}
@@ -80,6 +83,10 @@ func (v *volumeRun) run() {
 	shared, isComparable := v.lowestCommits(early), true
 	for _, h := range late {
 		v.advance(hosts)
+		if isRecorded {
+			v.write(2)
+			v.awaitRecords(hosts)
+		}
 		images[h] = h.store.crash()
 		for g, r := range h.replicas {
 			isComparable = isComparable && r.core.Status().First <= shared[g]
@@ -93,15 +100,24 @@ func (v *volumeRun) run() {
 	v.late = late
 	deliverQueued := v.queueForLateHosts()
 	v.powerOn(early)
+	if isRecorded { // The first term of the new history shows where it has branched off.
+		v.write(1)
+		v.awaitRecords(early)
+	}
 	v.advance(early)
+	if isRecorded {
+		v.awaitRecords(early)
+	}
 	w.net.repeatRate = pick(v.rand, 0, 0.3)
 	// If all start together, a late host may win the election. A log that it has compacted proves no contradiction.
-	if isComparable && v.rand.IntN(2) == 0 {
+	if (isComparable || isRecorded) && v.rand.IntN(2) == 0 {
 		v.write(2) // A log stores that an entry is committed only with a later entry.
 		v.settle(early)
 		v.powerOff(early)
 		v.powerOn(early)
-		v.shared = shared
+		if !isRecorded {
+			v.shared = shared
+		}
 	} else if canSpareOne := len(early)-1 > len(hosts)/2; canSpareOne {
 		v.restartBesideLateHosts(early[0], early[1:])
 	}
@@ -114,7 +130,16 @@ func (v *volumeRun) run() {
 	v.shared = nil
 	v.write(2)
 	v.settle(hosts)
+	if isRecorded {
+		v.checkLateHostsStopped()
+	}
 	v.restartLate(early)
+}
+
+func (v *volumeRun) shuffledHosts() []*host {
+	hosts := slices.Clone(v.world.hosts)
+	v.rand.Shuffle(len(hosts), func(i, k int) { hosts[i], hosts[k] = hosts[k], hosts[i] })
+	return hosts
 }
 
 // restartBesideLateHosts restarts an early host, which then hears only from the late ones for a while. So it asks them for votes.

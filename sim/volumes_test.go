@@ -23,6 +23,17 @@ func TestRestoredVolumesServeNoAbandonedHistory(t *testing.T) {
 	require.NotZero(t, stops)
 }
 
+func TestOldCopiesLoseNoAcknowledgedWrite(t *testing.T) {
+	slowtest.Mark(t)
+	for k := range uint64(cmp.Or(*simRuns, 20)) {
+		w := newWorld(NewPlan(*simFrom + k))
+		w.runOldCopies()
+		if w.failure != nil {
+			t.Errorf("seed %d: %v", w.plan.Seed, w.failure)
+		}
+	}
+}
+
 // A follower has compared its log with a leader that never commits. The next leader has the other history, and appends after
 // an entry that has left the follower's cache.
 func TestAppendOfTheOtherHistoryIsNoticedWithoutTheCache(t *testing.T) {

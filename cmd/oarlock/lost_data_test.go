@@ -2,17 +2,21 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/lineage"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/system/clock"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
@@ -221,6 +225,60 @@ func TestOldCopyOfADataDirectoryIsRefused(t *testing.T) {
 	c.start(leader)
 	require.NotEqual(t, victim, c.leader())
 	c.requireKept(cl, p)
+}
+
+func TestOldCopyElectsNobodyUntilItIsAccepted(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	c := startedCluster(t, 3)
+	cl, p := c.connect(), ackedWrites{}
+	c.write(cl, p, "old", 5, 100)
+	c.stop()
+	copied := filepath.Join(t.TempDir(), "copy")
+	require.NoError(t, os.CopyFS(copied, os.DirFS(c.dataDir(2))))
+	keepLog := []string{"repair", c.path, "2", "--keep-log", "--confirm", c.conf.Cluster.String()}
+	oarlock(t, keepLog...).fails(t, exitFailed, "nothing was changed")
+
+	c.start(2)
+	c.start(3)
+	c.write(cl, p, "new", 5, 100)
+	c.awaitLineage(3, func(l lineage.Encoded) bool {
+		g, err := c.group(3)
+		return err == nil && slices.ContainsFunc(l.Decode().Marks, func(m raft.StoreMark) bool { return m.ID == 2 && m.Saved.Term == g.Term })
+	})
+	c.nodes[2].kill()
+	c.nodes[3].kill()
+	require.NoError(t, os.RemoveAll(c.dataDir(2)))
+	require.NoError(t, os.CopyFS(c.dataDir(2), os.DirFS(copied)))
+	require.NoError(t, os.Chmod(c.dataDir(2), 0o700))
+
+	c.start(2)
+	c.start(3).awaitLog("server 2 runs on an old copy of its data directory")
+	c.nodes[2].awaitLog("oarlock repair --keep-log")
+	require.Zero(t, c.nodes[2].terminate())
+	require.Contains(t, oarlock(t, keepLog...).succeeds(t), "its vote counts again")
+	c.start(2)
+	c.requireKept(cl, p)
+}
+
+// awaitLineage waits until a running server has written a record that satisfies ok.
+func (c *testCluster) awaitLineage(id raft.ServerID, ok func(lineage.Encoded) bool) {
+	eventually(c.t, "the server records its marks", func() error {
+		paths, err := filepath.Glob(filepath.Join(c.dataDir(id), "snapshots", "*", lineage.RecordName+"-*.record"))
+		if err != nil || len(paths) == 0 {
+			return errors.Join(err, os.ErrNotExist)
+		}
+		file, err := os.ReadFile(paths[0])
+		if err != nil {
+			return err
+		}
+		const magicBytes, checksumBytes = 8, 4
+		var record lineage.Record
+		if err := wire.DecodeClientValue(file[magicBytes:len(file)-checksumBytes], &record); err != nil || ok(record.Lineage) {
+			return err
+		}
+		return fmt.Errorf("it has only %+v", record.Lineage)
+	})
 }
 
 // loseLogTail restarts a follower on an old copy of its data directory, and waits until the follower reports that it

@@ -36,7 +36,9 @@ func newRepair() *cobra.Command {
 			"A server whose log has contradicted a leader's records that, and is never repaired. At its next start, it\n" +
 			"waits for a leader that has the same log. If a majority of the servers has such records, no leader can be\n" +
 			"elected. Choose the servers whose data you want to keep, stop them, and run this command with --keep-log\n" +
-			"on each. It deletes only the records, and needs no leader.\n\n" +
+			"on each. It changes no entry, and needs no leader.\n\n" +
+			"If a server runs on an old copy of its data directory, the others wait for a server with the missing writes.\n" +
+			"If that server is lost for good, stop the copy, and accept it with --keep-log. Those writes are then lost.\n\n" +
 			"For a server that starts from a list of members, pass its data directory as CONFIG.",
 	}, func(c *cobra.Command, path string, rest []string) error {
 		if err := checkDurationFlags(c); err != nil {
@@ -78,7 +80,7 @@ func newRepair() *cobra.Command {
 	})
 	c.Flags().DurationVar(&timeout, "timeout", 30*time.Second, "how long to wait for the leader to allow the repair")
 	c.Flags().BoolVar(&asJSON, "json", false, "print the result as JSON")
-	c.Flags().BoolVar(&keepLog, "keep-log", false, "let the server use a log again that has contradicted a leader's")
+	c.Flags().BoolVar(&keepLog, "keep-log", false, "accept a log that is an old copy, or has contradicted a leader's")
 	c.Flags().StringVar(&confirm, "confirm", "", "the cluster's id or name, instead of the prompt of --keep-log")
 	return c
 }
@@ -105,7 +107,7 @@ func keepContradictedLog(conf *config.Config, path string, m config.Member, conf
 	}
 	out, view := noticeOutput(asJSON), initObject(conf, m)
 	view["groups"] = groups
-	fmt.Fprintf(out, "server %d keeps its log in %s; deleted the record of a contradiction in these groups: %s\n",
+	fmt.Fprintf(out, "server %d keeps its log in %s; its vote counts again in these groups: %s\n",
 		m.ID, conf.DataDir(m), wire.NameGroups(groups))
 	fmt.Fprintln(out, startAdvice("the server", path, m.ID))
 	return printJSONIf(asJSON, view)
