@@ -23,6 +23,7 @@ type Filler[K comparable, V any] struct {
 // of fields of the state: a new one of the type Fill, and the table.
 //
 // The fill begins when every member has the release, and runs in batches between commands, also after a restart or a failover.
+// The fills of one table run one after another, so declare a new Fill below the earlier ones.
 // Commands must set the new field themselves, and the function also gets rows that they have written. It must be as
 // deterministic as a command. If it fails, the fill halts at that row, and tries it again each minute. `oarlock upgrade
 // status` shows the progress.
@@ -51,7 +52,8 @@ func (f *Filler[K, V]) Version(version uint64, fill func(key K, row V) (V, error
 }
 
 // BatchRows sets the number of rows in a batch, which is 500 by default. Commands wait during a batch, so lower it for large
-// rows. A fill keeps the number with which it has begun. BatchRows returns f.
+// rows. The number decides results, so it must be a constant of the release. A fill keeps the one with which it has begun.
+// BatchRows returns f.
 func (f *Filler[K, V]) BatchRows(rows int) *Filler[K, V] {
 	f.requireUnused("Filler.BatchRows")
 	if rows < 1 {

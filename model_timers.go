@@ -63,7 +63,8 @@ func (m timedMachine[S, C, R]) Expire(index uint64, nanos int64) {
 }
 
 func (m timedMachine[S, C, R]) expire(index uint64, nanos int64) {
-	m.ready().Expire(nanos, func(field int, key string) {
+	m.ready().FinishEmptyFills() // A timer may store the first row.
+	m.state.Expire(nanos, func(field int, key string) {
 		m.state.Fire(field, key, nanos, func() { m.model.onTimer[field](m.state.Modify().(S), Entry{Index: index, Time: nanos}, key) })
 		m.state.ResetOuterFields()
 	})

@@ -47,6 +47,8 @@ type fillProgress struct {
 	Rows      uint64 `json:"rows"` // at the beginning
 	Due       int64  `json:"due"`
 	Halted    bool   `json:"halted,omitempty"`
+
+	After []string `json:"after,omitempty"` // the stored names of the fills that must finish first
 }
 
 func parseProgress(text string) (p fillProgress, err error) {
@@ -147,9 +149,27 @@ func (s *State) progressOf(i int, value *Fill) fillProgress {
 	return run.parsed
 }
 
+// runnableFills is unfinishedFills without those that wait for another one.
+func (s *State) runnableFills(yield func(int, *Fill) bool) {
+	for i, value := range s.unfinishedFills {
+		if !slices.ContainsFunc(s.progressOf(i, value).After, s.isUnfinished) && !yield(i, value) {
+			return
+		}
+	}
+}
+
+func (s *State) isUnfinished(fill string) bool {
+	for i := range s.unfinishedFills {
+		if s.codec.fills[i].stored == fill {
+			return true
+		}
+	}
+	return false
+}
+
 // nextBatchDue returns the cluster time at which a fill has its next batch.
 func (s *State) nextBatchDue() (due int64, ok bool) {
-	for i, value := range s.unfinishedFills {
+	for i, value := range s.runnableFills {
 		if value.progress == "" && !s.tables.hasRows() {
 			continue
 		}
@@ -173,39 +193,62 @@ func (s *State) FinishEmptyFills() {
 // beginFills gives each new fill its bounds and the size of its batches. The snapshot of the activation then has those, so a
 // replay does not depend on a later program's size.
 func (s *State) beginFills() {
+	var added []int
 	for i, value := range s.unfinishedFills {
-		if f := s.codec.fills[i]; value.progress == "" && f.change != nil && s.tables.hasRows() {
-			s.Modify()
-			value.progress = s.fillRuns[i].store(s.tables.named(f.table).beginFill(f.BatchRows))
+		if value.progress == "" && s.codec.fills[i].change != nil && s.tables.hasRows() {
+			added = append(added, i)
 		}
+	}
+	slices.SortFunc(added, func(a, b int) int { return s.codec.fills[a].index - s.codec.fills[b].index })
+	for _, i := range added {
+		s.Modify()
+		f := s.codec.fills[i]
+		p := s.tables.named(f.table).beginFill(f.BatchRows)
+		p.After = s.fillsUnderWay(f.table) // The function may read what those write, and cannot ask whether they are done.
+		fillIn(s.root.Field(f.index)).progress = s.fillRuns[i].store(p)
 	}
 }
 
-// RunFills runs one batch of each fill that is due at the cluster time now.
+// fillsUnderWay returns the fills of a table that have begun, and are not done. All names are the stored ones.
+func (s *State) fillsUnderWay(table string) (names []string) {
+	for i, value := range s.unfinishedFills {
+		if s.progressOf(i, value).Table == table {
+			names = append(names, s.codec.fills[i].stored)
+		}
+	}
+	return names
+}
+
+// RunFills runs one batch of each fill that is due at the cluster time now. FinishEmptyFills must precede it.
 func (s *State) RunFills(now int64, version uint64) {
 	if s.codec.fills == nil {
 		return
 	}
-	s.FinishEmptyFills()
 	s.beginFills() // A model inside another state machine has no activation.
-	for i, value := range s.unfinishedFills {
-		p := s.progressOf(i, value)
-		if p.Due > now {
-			continue
-		}
-		s.Modify()
-		f := s.codec.fills[i]
-		if f.change == nil { // The restore and the activation have refused that, unless a command has reset the field.
-			panic(&statemachine.Broken{Err: unfinishedFillError(f.stored)})
-		}
-		t := s.tables.named(f.table)
-		failure := s.UseTables(true, func() error { return t.fillBatch(&p, f, version) })
-		if p.Next == nil {
-			value.progress = fillDone
-		} else {
-			value.progress = s.fillRuns[i].pause(p, now, failure)
+	// The last batch of one fill may let another begin.
+	for hasRun := true; hasRun; {
+		hasRun = false
+		for i, value := range s.runnableFills {
+			if p := s.progressOf(i, value); p.Due <= now {
+				value.progress, hasRun = s.runBatch(i, p, now, version), true
+			}
 		}
 	}
+}
+
+// runBatch returns the next value of a fill.
+func (s *State) runBatch(i int, p fillProgress, now int64, version uint64) string {
+	s.Modify()
+	f := s.codec.fills[i]
+	if f.change == nil { // The restore and the activation have refused that, unless a command has reset the field.
+		panic(&statemachine.Broken{Err: unfinishedFillError(f.stored)})
+	}
+	t := s.tables.named(f.table)
+	failure := s.UseTables(true, func() error { return t.fillBatch(&p, f, version) })
+	if p.Next == nil {
+		return fillDone
+	}
+	return s.fillRuns[i].pause(p, now, failure)
 }
 
 // pause returns the value of a fill after a batch that has not finished it.
