@@ -224,8 +224,8 @@ func (a *Applier) replayAndReturn(source io.ReaderAt, emptied *emptying, own raf
 			return a.checkUndoneAfterSuspicion(emptied.before, emptied.after, emptied.fingerprint(a))
 		}
 		return err, emptied.checkUndone(a)
-	case errors.Is(err, errVersionRetired):
-		// Refuse the request but keep the replica running, because the unsupported entry has not reached the machine.
+	case errors.Is(err, errVersionRetired), errors.Is(err, wire.ErrLacksFill):
+		// Refuse the request but keep the replica running, because the unsupported entry or state has not harmed the machine.
 		refused = err
 	case err != nil:
 		return refused, err

@@ -291,7 +291,10 @@ func (a *Applier) openVerifiedUpload(want wire.RollbackState) (_ io.Reader, rule
 // runTrialRestore restores the machine from the uploaded state, and then rebuilds the current state.
 func (a *Applier) runTrialRestore(state io.Reader, rules wire.Rules, own raft.SnapshotMeta, wanted wire.RollbackState) (refused, failure error) {
 	check := a.beginTrialCheck(wanted, own)
-	if err := a.restoreMachine(state, rules, own.Index, []statemachine.Record{{Key: []byte{keyTrial}, Value: []byte{1}}}); err != nil {
+	switch err := a.restoreMachine(state, rules, own.Index, []statemachine.Record{{Key: []byte{keyTrial}, Value: []byte{1}}}); {
+	case errors.Is(err, wire.ErrLacksFill):
+		return err, a.rebuildCurrentState(own)
+	case err != nil:
 		return nil, fmt.Errorf("the state machine cannot restore the backup: %w", err)
 	}
 	if refused = check.refusal(a); refused == nil {

@@ -5,6 +5,8 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+
+	"github.com/oarlock/oarlock/internal/wire"
 )
 
 // This file keeps a program from running a state that needs a fill's function which it lacks (design/fills.md#fills).
@@ -12,8 +14,8 @@ import (
 func fillItem(stored string) string { return stateRoot + "." + stored + " " + fillDescription }
 
 func unfinishedFillError(stored string) error {
-	return fmt.Errorf("the fill %s.%s is not finished in this state, and this program has no function for it; start the program that "+
-		"has one, and run `oarlock snapshot` once `oarlock upgrade status` no longer lists the fill", stateRoot, stored)
+	return fmt.Errorf("the fill %s.%s is not finished in this state, and %w; start the program that "+
+		"has one, and run `oarlock snapshot` once `oarlock upgrade status` no longer lists the fill", stateRoot, stored, wire.ErrLacksFill)
 }
 
 // functionFor returns nil if the program lacks the fill with the given stored name, or its function.
@@ -29,8 +31,8 @@ func (c *Codec) checkPastFills(items []string) error {
 	hasTables := slices.ContainsFunc(items, func(item string) bool { return strings.Contains(item, " table[") })
 	for _, f := range c.fills {
 		if f.change == nil && hasTables && !has(items, fillItem(f.stored)) {
-			return fmt.Errorf("the state is from before the fill %s.%s, and this program has no function for it; "+
-				"declare one with NewFill, or first run the program that has one", stateRoot, f.stored)
+			return fmt.Errorf("the state is from before the fill %s.%s, and %w; "+
+				"declare one with NewFill, or first run the program that has one", stateRoot, f.stored, wire.ErrLacksFill)
 		}
 	}
 	return nil
