@@ -57,8 +57,10 @@ func (a *access) requireOwnUser(conn net.Conn) error {
 			a.logger.Warn("every user of this machine can connect; use a secret to prevent that", "reason", err)
 		})
 		return nil
-	case err != nil:
+	case errors.Is(err, sockuser.ErrNoOwner):
 		return fmt.Errorf("cannot tell which user connects (%w); %s", err, otherUserAdvice)
+	case err != nil:
+		return wire.Reword(wire.ErrBusy, "cannot ask the kernel which user connects: %v", err)
 	case uid != 0 && uid != os.Geteuid():
 		return fmt.Errorf("the connection belongs to another user (uid %d); %s", uid, otherUserAdvice)
 	}
@@ -87,8 +89,7 @@ func (a *access) admitDialed(conn net.Conn, peer raft.ServerID) error {
 // RestrictClient returns the check for each request of a client, or nil. isMember reports whether a server is in any group.
 func (a *access) RestrictClient(conn net.Conn, isMember func(raft.ServerID) bool) wire.RequestCheck {
 	if err := a.requireOwnUser(conn); err != nil {
-		denied := fmt.Errorf("%w: %w", wire.ErrDenied, err)
-		return func(wire.Method, raft.GroupID, *raft.MembershipChange) error { return denied }
+		return a.refuseUser(conn, err)
 	}
 	key := certs.ServerOf(conn)
 	if a.files == nil || key == 0 || key == a.files.OwnServer() {
@@ -101,6 +102,20 @@ func (a *access) RestrictClient(conn net.Conn, isMember func(raft.ServerID) bool
 		// The client retries, because it may be joining, or this server may not know yet that it has joined.
 		return wire.Reword(wire.ErrBusy, "permission denied: the certificate is that of server %d, which is in no group; "+
 			"add that server, or use a client's certificate", key)
+	}
+}
+
+// refuseUser returns the check for a connection that requireOwnUser has refused. A lookup that has failed, for example for
+// lack of file descriptors, is repeated, because a client keeps its connection and does not retry after a denial.
+func (a *access) refuseUser(conn net.Conn, refusal error) wire.RequestCheck {
+	return func(wire.Method, raft.GroupID, *raft.MembershipChange) error {
+		if errors.Is(refusal, wire.ErrBusy) {
+			refusal = a.requireOwnUser(conn)
+		}
+		if refusal == nil || errors.Is(refusal, wire.ErrBusy) {
+			return refusal
+		}
+		return fmt.Errorf("%w: %w", wire.ErrDenied, refusal)
 	}
 }
 
