@@ -51,6 +51,13 @@ func FormatStore(s *Spec, store raft.StoreID) error {
 	if err != nil {
 		return err
 	}
+	if formatted, err := s.Self.Dir.HasStore(); err != nil {
+		return err
+	} else if !formatted { // Only now is a former store surely gone. At an earlier start, its log may just not have been mounted.
+		if err := s.Self.Dir.ForgetBackupSetting(); err != nil {
+			return err
+		}
+	}
 	return driver.Format(s.Self.Dir.Log(), persistentlog.Identity{Cluster: s.Cluster, Server: s.Self.ID, Store: store})
 }
 

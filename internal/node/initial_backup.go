@@ -21,10 +21,7 @@ var ErrNotRestored = errors.New("the backup cannot be restored")
 // then expects a restore, and the server would serve the old data.
 func (s *Spec) refuseNewInitialBackup(isEmpty bool) error {
 	dir := s.Self.Dir
-	if isEmpty {
-		return dir.ForgetBackupSetting() // It is that of a former store.
-	}
-	if s.List.Backup == nil {
+	if isEmpty || s.List.Backup == nil {
 		return nil
 	}
 	last, known, err := dir.BackupSetting()

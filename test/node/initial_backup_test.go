@@ -85,3 +85,16 @@ func TestNewInitialBackupBesideAStoreIsRefusedAndAnOlderOneIsReported(t *testing
 	c.requireRefusalOnce("second", file)
 	requireNoReport("second", file)
 }
+
+func TestStartWithoutTheLogDoesNotHideThatAnInitialBackupIsNew(t *testing.T) {
+	slowtest.Mark(t)
+	c := newListedCluster(t, 1)
+	c.restartWith("first", "", func() {})
+	log := c.Dir(1) + "/log"
+	require.NoError(t, os.Rename(log, log+".unmounted"))
+	_, err := oarlock.Run(c.ctx, c.options(1), c.members...)
+	require.ErrorContains(t, err, "mounted")
+	require.NoError(t, os.RemoveAll(log))
+	require.NoError(t, os.Rename(log+".unmounted", log))
+	c.requireRefusalOnce("first", c.Dir(1)+".backup")
+}
