@@ -112,7 +112,11 @@ func (w *world) embed(s *server) (status int) {
 	defer stop()
 	machine := w.newStateMachine(s, raft.DefaultGroup, s.databaseDir())
 	if database, ok := machine.(io.Closer); ok {
-		defer func() { w.own(database.Close()) }()
+		defer func() {
+			if err := database.Close(); virtual.Current().Alive() { // A killed process cannot write.
+				w.own(err)
+			}
+		}()
 	}
 	w.namePod(s)
 	node, err := w.startNode(ctx, s, func(o *oarlock.Options) {

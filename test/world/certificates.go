@@ -15,10 +15,12 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/secret"
 )
 
-// The names in the clients' certificates. The cluster's configuration grants rights by these names.
+// The names in the clients' certificates and tokens. The cluster's configuration grants rights by these names.
 const (
 	operatorName = "operator" // may administer
 	serviceName  = "service"  // may write
@@ -84,20 +86,45 @@ func (w *world) issue(name string, template *x509.Certificate) (*x509.Certificat
 	return certificate, private
 }
 
-// changeCertificates renews the servers' certificates, and revokes that of a connected client.
-func (w *world) changeCertificates() {
+// token returns a client's token of the run's secret.
+func (w *world) token(name string) client.Secret {
+	servers, err := secret.FromEnvironment()
+	w.own(err)
+	token, err := servers.Token(name)
+	w.own(err)
+	return client.Secret(token)
+}
+
+// revocationFiles returns the lists of revoked clients that the servers read.
+func (w *world) revocationFiles() (paths []string) {
+	if w.hasCertificates() {
+		return []string{w.authority.files("").Authorities + ".revoked"}
+	}
 	for _, s := range w.cluster.servers {
-		w.certify(s)
+		paths = append(paths, filepath.Join(s.dir(), "revoked"))
+	}
+	return paths
+}
+
+// changeCredentials renews the servers' certificates, if they have any, and revokes a connected client.
+func (w *world) changeCredentials() {
+	if w.hasCertificates() {
+		for _, s := range w.cluster.servers {
+			w.certify(s)
+		}
 	}
 	w.injectFault()
-	revoked := w.authority.files("").Authorities + ".revoked"
 	leaked := w.mustConnect(w.cluster, leakedName)
 	defer leaked.close()
 	w.requireServed(leaked, "a client before its revocation")
-	w.own(os.WriteFile(revoked, []byte(leakedName+"\n"), 0o600))
+	for _, path := range w.revocationFiles() {
+		w.own(os.WriteFile(path, []byte(leakedName+"\n"), 0o600))
+	}
 	time.Sleep(5 * time.Second)
 	if leaked.writeOnce(w.random.IntN(len(w.ledgers)), w.callMax()) == nil {
 		w.fail(rulePolicy, "a revoked client can write", "the call has succeeded")
 	}
-	w.own(os.Remove(revoked))
+	for _, path := range w.revocationFiles() {
+		w.own(os.Remove(path))
+	}
 }

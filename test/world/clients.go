@@ -41,14 +41,16 @@ func (w *world) asClient(limit time.Duration, f func(context.Context) error) (er
 	return err
 }
 
-// newClient returns a client for the servers in c's configuration. With TLS, name selects the client's certificate, and
+// newClient returns a client for the servers in c's configuration. With TLS, name selects the client's credentials, and
 // so its rights. Call it in the clients' process.
 func (w *world) newClient(c *cluster, name string, adjust ...func(*client.Options)) *client.Client {
 	o := client.Options{Cluster: c.id, Addresses: map[raft.ServerID]string{}}
 	for _, s := range c.servers {
 		o.Addresses[s.id] = s.address()
 	}
-	if w.tls {
+	if w.secret {
+		o.Secret = w.token(name)
+	} else if w.tls {
 		var err error
 		o.Dial, err = config.ClientDial(w.authority.files(name))
 		w.own(err)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/secret"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/test/world/internal/virtual"
 )
@@ -179,7 +180,7 @@ func (w *world) list(c *cluster, m *virtual.Machine) *server {
 		s.zone = pick(w, "a", "a", "b", "c")
 	}
 	c.servers = append(c.servers, s)
-	if w.tls {
+	if w.hasCertificates() {
 		w.certify(s)
 	}
 	w.writeConfig(c, c.file)
@@ -214,7 +215,7 @@ func (w *world) writeConfig(c *cluster, file string) {
 
 func (w *world) memberTable(s *server) string {
 	text := fmt.Sprintf("[[member]]\nid = %d\naddress = %q\ndata = %q\nfounder = %t\n", s.id, s.address(), s.dir(), slices.Contains(s.cluster.founders, s.id))
-	if w.tls {
+	if w.hasCertificates() {
 		text += fmt.Sprintf("client_address = %q\n", s.address())
 	}
 	if s.isSpare() {
@@ -252,11 +253,11 @@ func (w *world) sharedSettings(c *cluster) string {
 	put(c.archive != "", "[archive]\nfull_interval = %q", w.fullInterval())
 	put(c.archive != "" && w.archive == archiveInServers, "directory = %q\nretention = %q", c.archive, retention)
 	put(c.archive != "" && w.archive == archiveByCommand, "retention = %q", w.fullInterval()) // startArchiver overrides this short retention with a flag.
-	if w.tls {
+	if w.hasCertificates() {
 		files := w.authority.files(c.id.String() + "-{id}")
 		put(true, "[tls]\ncertificate = %q\nkey = %q\nauthorities = %q", files.Certificate, files.Key, files.Authorities)
-		put(true, "[rights]\nread = [%q]\nwrite = [%q, %q]\nfeed = [%[2]q]\nadmin = [%[4]q]", readerName, serviceName, leakedName, operatorName)
 	}
+	put(w.tls, "[rights]\nread = [%q]\nwrite = [%q, %q]\nfeed = [%[2]q]\nadmin = [%[4]q]", readerName, serviceName, leakedName, operatorName)
 	return text.String()
 }
 
@@ -264,7 +265,9 @@ func (w *world) newServerMachine() *virtual.Machine { return w.newMachine(w.newN
 
 // createWorkload prepares what outlasts the clusters of a run.
 func (w *world) createWorkload() {
-	if w.tls {
+	if w.secret {
+		w.own(os.Setenv(secret.Variable, secret.New())) // All servers and commands share the variable.
+	} else if w.tls {
 		w.createAuthority()
 	}
 	w.service = w.newService()

@@ -203,7 +203,7 @@ func (w *world) moveWithDisks(moved ...*server) {
 		if err := os.Rename(oldDatabase, s.databaseDir()); !errors.Is(err, os.ErrNotExist) {
 			w.own(err)
 		}
-		if w.tls {
+		if w.hasCertificates() {
 			w.certify(s)
 		}
 	}
@@ -233,7 +233,7 @@ func (w *world) joinFromServer() {
 	s := w.list(w.cluster, nil)
 	s.file = filepath.Join(s.machine.Dir, "cluster.toml")
 	args := []string{"join", s.file, s.String(), "--from", from.address(), "--address", s.address(), "--data", s.dir()}
-	if w.tls {
+	if w.hasCertificates() {
 		files := w.authority.files(w.cluster.id.String() + "-" + s.String())
 		args = append(args, "--client-address", s.address(),
 			"--server-certificate", files.Certificate, "--server-key", files.Key, "--server-authorities", files.Authorities)

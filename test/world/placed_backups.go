@@ -35,7 +35,7 @@ func (w *world) restorePlaced(b backup, old []*server) {
 		if i < len(old) && !w.oneIn(4) {
 			s.machine = old[i].machine
 		}
-		if w.tls {
+		if w.hasCertificates() {
 			w.certify(s)
 		}
 	}

@@ -15,6 +15,7 @@ type shape struct {
 	servers, groups, shards int // initial counts; groups includes group 1
 	way                     way
 	zones, tls              bool
+	secret                  bool // TLS comes from the secret, and not from certificates
 	twoZones, followVoters  bool
 	model                   bool // the application is a Model, not the key-value store
 	tables                  bool // the Model keeps its data in tables
@@ -54,6 +55,7 @@ func hasArchive(s shape) bool   { return s.archive != noArchive }
 func hasArchiver(s shape) bool  { return s.archive == archiveByCommand }
 func hasModel(s shape) bool     { return s.model }
 func hasTLS(s shape) bool       { return s.tls }
+func hasSecret(s shape) bool    { return s.secret }
 func isSlow(s shape) bool       { return s.slow }
 func isFast(s shape) bool       { return !s.slow }
 func isFaultless(s shape) bool  { return s.faultless }
@@ -109,7 +111,7 @@ var moves = []move{
 	{"upgrade", 5, hasModel, (*world).advanceUpgrade},
 	{"level", 8, func(s shape) bool { return s.startsAtLevel1 }, (*world).advanceLevel},
 	{"divergence", 2, func(s shape) bool { return s.model && !hasShards(s) && s.groups == 1 }, (*world).resolveDivergence},
-	{"certificates", 2, hasTLS, (*world).changeCertificates},
+	{"certificates", 2, hasTLS, (*world).changeCredentials},
 	{"saturation", 8, isSlow, (*world).saturate},
 	{"catch-up", 6, isSlow, (*world).catchUp},
 	{"wrong-mtu", 2, isFast, (*world).dropLargePackets},
@@ -133,6 +135,7 @@ func (m move) appliesTo(s shape) bool {
 
 // conditions are the words of ONLY that name no move, but a kind of run.
 var conditions = map[string]func(shape) bool{
+	"secret":       hasSecret,
 	"faultless":    isFaultless,
 	"faulty":       func(s shape) bool { return !s.faultless },
 	"slow":         isSlow,
@@ -188,6 +191,7 @@ func randomPlan(seed uint64, words []string) (plan, error) {
 			p.atomic = oneOf(rand.New(rand.NewPCG(seed, attempt)), neverAtomic, firstAtomic, secondAtomic, alwaysAtomic, alwaysAtomic)
 		}
 		p.earlyElections = p.slowTiming && rand.New(rand.NewPCG(seed, 3)).IntN(2) == 0
+		p.secret = p.tls && rand.New(rand.NewPCG(attempt, seed)).IntN(2) == 0
 		p.useHostNames()
 		if slices.ContainsFunc(words, func(word string) bool { return conditions[word] != nil && !conditions[word](p.shape) }) {
 			continue
@@ -254,6 +258,8 @@ func (s *shape) slowDown(random *rand.Rand) {
 	s.slowTiming = s.slowTiming && random.IntN(3) != 0 // The default timing must work there.
 }
 
+func (s shape) hasCertificates() bool { return s.tls && !s.secret }
+
 // useHostNames gives pods their names, and adds the fault of all clusters with names.
 func (s *shape) useHostNames() {
 	if s.way == asPod && !s.hostNames {
@@ -280,7 +286,8 @@ func (s shape) String() string {
 		{s.zones, "zones"},
 		{s.twoZones, "only two of them"},
 		{s.followVoters, "shards that follow the voters"},
-		{s.tls, "TLS"},
+		{s.hasCertificates(), "TLS"},
+		{s.secret, "the secret"},
 		{s.pebbleLog, "the Pebble log"},
 		{s.autoRepair, "log.repair"},
 		{s.shortLog, "a short log"},

@@ -166,7 +166,7 @@ func (w *world) createPod(s *server) {
 	if others := without(s.cluster.servers, s); len(others) > 0 { // The pods that a new pod assumes may all have left.
 		text += fmt.Sprintf("join = %q\n", others[0].address())
 	}
-	if w.tls {
+	if w.hasCertificates() {
 		text += fmt.Sprintf("client_address = %q\n", address)
 	}
 	if w.zones {
