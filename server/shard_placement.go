@@ -51,6 +51,7 @@ func (r *replica) Placed() wire.PlacedReplica {
 	status := r.Status()
 	view := wire.PlacedReplica{Open: true, Stopped: status.Fenced != nil, Status: status.Status, Mark: r.applier.Rules().Catalog}
 	view.Aborted, view.Level = r.changes.aborted, r.applier.Rules().Level
+	view.Jumped = restore.HasJumped(status.Term)
 	if !errors.Is(r.stopErr, ErrClosed) {
 		view.Failure = r.stopErr
 	}

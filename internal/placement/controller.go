@@ -77,7 +77,8 @@ func (r *Reconciler) control(state *catalog.State) {
 		r.checkAt = min(r.checkAt, c.write.retry.at)
 		return
 	}
-	o := planOptions{movesMax: MovesMax, hints: hintsOf(state), dead: c.dead, level: r.server.Replica(raft.DefaultGroup).Level}
+	first := r.server.Replica(raft.DefaultGroup)
+	o := planOptions{movesMax: MovesMax, hints: hintsOf(state), dead: c.dead, level: first.Level, restored: first.Jumped || own.Jumped}
 	if changes := plan(state, o); len(changes) > 0 {
 		r.startIn(&c.write, Step{Action: Propose, Group: catalog.Group, Command: catalog.Command{Place: changes}})
 	} else {

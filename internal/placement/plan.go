@@ -39,6 +39,7 @@ type planOptions struct {
 	hints    map[catalog.Hint]bool
 	dead     raft.ServerID // a server that is down, and whose replicas other servers should take; 0 if there is none
 	level    uint64        // that of the default group
+	restored bool          // the cluster has gone back to an earlier state, so the catalog may never have heard of a lost set
 }
 
 func plan(state *catalog.State, o planOptions) []catalog.Placement {
@@ -364,7 +365,7 @@ func (p *planner) chooseCreator(w *wish) {
 
 func (p *planner) mustBeginHigh(set *catalog.Set) bool {
 	if _, known := p.beginsHigh[set]; !known {
-		p.beginsHigh[set] = p.level >= wire.LevelHighShards && p.state.MayReplaceDeleted(set)
+		p.beginsHigh[set] = p.level >= wire.LevelHighShards && (p.restored || p.state.MayReplaceDeleted(set))
 	}
 	return p.beginsHigh[set]
 }

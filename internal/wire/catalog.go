@@ -46,6 +46,7 @@ type PlacedReplica struct {
 	Founder    raft.StoreID // the store of the first initial member; zero until the bootstrap is complete
 	Mark       CatalogMark
 	Level      uint64
+	Jumped     bool // the group comes from a restore or a recovery, or has begun high
 }
 
 // AbortedChange describes a membership change that has failed because of a new member.

@@ -216,6 +216,33 @@ func TestClusterRestoredFromGroupOneAloneCreatesNewShards(t *testing.T) {
 	c.load(c.create("users", 2), make([]int, 4))()
 }
 
+func TestSetThatARestoreHasLostRepeatsNoFencingToken(t *testing.T) {
+	slowtest.Mark(t)
+	for _, hasCatalog := range []bool{false, true} {
+		t.Run(fmt.Sprint("catalog=", hasCatalog), func(t *testing.T) {
+			t.Parallel()
+			c, file := newShardCluster(t, 1, withStores), filepath.Join(t.TempDir(), "backup")
+			token := func() uint64 {
+				set := c.createOf("kv", "locks", 1)
+				c.putAll(set, "held")
+				return uint64(set.Shard(0).Seen())
+			}
+			if hasCatalog {
+				c.putAll(c.createOf("kv", "users", 1), "kept ")
+			}
+			c.backUpTo(file, oarlock.BackupOptions{})
+			last := token()
+			for range 2 {
+				c = c.loseAll("restored", withStores)
+				c.Add(1)(oarlock.Restore(c.options(1), file))
+				next := token()
+				require.Greater(t, next, max(last, 1<<40))
+				last = next
+			}
+		})
+	}
+}
+
 func TestRestoredShardsRefuseAnotherApplication(t *testing.T) {
 	slowtest.Mark(t)
 	t.Parallel()
