@@ -30,6 +30,8 @@ type backupMark struct {
 	Time  int64      `msgpack:"time"`  // the backup has all writes acknowledged before this Unix time, in nanoseconds
 	// LagMax is set by an archiver, which promises a newer mark before Time is this old (design/backups.md#reports).
 	LagMax time.Duration `msgpack:"lag_max,omitempty"`
+	// Archived is true if an archiver has reported this backup or any other. Use merge to set it.
+	Archived bool `msgpack:"archived,omitempty"`
 }
 
 // follows reports whether m is newer than other, by index and then by time. A backup of a later entry thus replaces a
@@ -37,6 +39,18 @@ type backupMark struct {
 func (m backupMark) follows(other backupMark) bool {
 	return cmp.Or(cmp.Compare(m.Index, other.Index), cmp.Compare(m.Time, other.Time), cmp.Compare(m.LagMax, other.LagMax)) > 0
 }
+
+// merge returns the newer of two marks, which remembers an archiver that either has seen.
+func (m backupMark) merge(other backupMark) backupMark {
+	archived := m.hasSeenArchiver() || other.hasSeenArchiver()
+	if other.follows(m) {
+		m = other
+	}
+	m.Archived = archived
+	return m
+}
+
+func (m backupMark) hasSeenArchiver() bool { return m.Archived || m.LagMax > 0 }
 
 // lastBackup is a replica's knowledge of the group's last good backup.
 type lastBackup struct {
@@ -57,6 +71,7 @@ func (l *lastBackup) addStatus(st *GroupStatus) {
 	st.BackedUp = max(uint64(l.mark().Index), l.ahead.Load())
 	if m := l.stored.Load(); m != nil {
 		st.LastBackup, st.ArchiveLagMax = time.Unix(0, m.Time).UTC(), m.LagMax
+		st.Archived = m.hasSeenArchiver()
 	}
 }
 
@@ -68,11 +83,11 @@ func (l *lastBackup) publish(m backupMark) {
 	}
 }
 
-// store makes a mark durable, unless an equal or newer mark is already stored. records may be nil.
+// store merges a mark with the stored one, and makes the result durable. records may be nil.
 func (l *lastBackup) store(records persistentlog.Records, group raft.GroupID, m backupMark) error {
 	l.storeMu.Lock()
 	defer l.storeMu.Unlock()
-	if !m.follows(l.mark()) {
+	if m = l.mark().merge(m); m == l.mark() {
 		return nil
 	}
 	value, err := wire.EncodeClientValue(m)
@@ -131,7 +146,8 @@ func (l *lastBackup) receive(from *raft.Message, body []byte) error {
 		return err
 	}
 	records, group := r.shared.records(), r.group.ID
-	if _, member := r.membership.Find(from.From, from.FromStore); !member || l.storing || !m.follows(l.mark()) {
+	known := l.mark()
+	if _, member := r.membership.Find(from.From, from.FromStore); !member || l.storing || known.merge(m) == known {
 		return nil
 	}
 	l.storing = true

@@ -147,9 +147,10 @@ func runArchive(ctx context.Context, conf *config.Config, destination string, gr
 	}
 	var owner datadir.Owner
 	if !strings.Contains(destination, "://") {
-		if status.ArchiveLagMax > 0 && !isNew && isEmptyDirectory(destination) {
-			return fmt.Errorf("%s has no archive, but the cluster was archived until %s: mount the archive's disk; to begin "+
-				"another archive there, pass --new once", destination, formatExactTime(status.LastBackup))
+		wasArchived := status.Archived || status.ArchiveLagMax > 0 // 0.10.0 reports only the latter
+		if wasArchived && !isNew && isEmptyDirectory(destination) {
+			return fmt.Errorf("%s has no archive, but the cluster was archived before: mount the archive's disk; to begin "+
+				"another archive there, pass --new once", destination)
 		}
 		owner = service.OutputOwner(conf, destination)
 	}

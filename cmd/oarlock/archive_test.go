@@ -133,6 +133,7 @@ func TestEachGroupIsArchivedAndRolledBackOnItsOwn(t *testing.T) {
 		}
 		return nil
 	})
+	oarlock(t, "backup", c.path, filepath.Join(t.TempDir(), "nightly"), "--group", "3").succeeds(t)
 	oarlock(t, "archive", c.path, unmounted, "--group", "3").fails(t, exitFailed, "mount the archive's disk")
 	require.NoDirExists(t, unmounted)
 	second := exec.Command(binary, "archive", c.path, unmounted, "--group", "3", "--new")

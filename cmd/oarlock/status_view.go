@@ -43,6 +43,7 @@ const statusJSONHelp = "--json prints an object with the list \"servers\". Each 
 	"  archive_lag_max\n" +
 	"                the age of last_backup, in nanoseconds, at which the archive counts as behind; absent\n" +
 	"                unless an archiver has made that backup\n" +
+	"  archived      true: an archiver has reported a backup at some time; otherwise absent\n" +
 	"  raised_timeout\n" +
 	"                the maximum election timeout in nanoseconds, if slow disks or links have raised it\n" +
 	"  spares, spares_ready\n" +
