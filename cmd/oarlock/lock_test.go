@@ -171,6 +171,19 @@ func TestLockForwardsSignalsAndEndsWithItsKey(t *testing.T) {
 	require.Equal(t, "operator\n", oarlock(t, "kv", "-c", c.path, "get", "locks/x").succeeds(t))
 }
 
+func TestLockEndsWithItsShardSet(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	c := startedCluster(t, 1)
+	c.createKeyValueShards("users", 1)
+	holder := startStreamed(t, "lock", "-c", c.path, "--shards", "users", "--ttl", "1h", "x", "--", "sh", "-c", stubborn)
+	require.Equal(t, "started", holder.line())
+	oarlock(t, "shards", "delete", c.path, "users", "--confirm", "users").succeeds(t)
+	c.createKeyValueShards("users", 1)
+	require.Empty(t, holder.rest())
+	require.Equal(t, exitLockLost, holder.awaitExit())
+}
+
 func TestCommandIsStoppedIfTheLockCannotBeRenewed(t *testing.T) {
 	slowtest.Mark(t)
 	t.Parallel()

@@ -139,6 +139,11 @@ func (l *lock) try(ctx context.Context) (token uint64, err error) {
 
 var errTaken = errors.New("its key was deleted, has expired or has another holder")
 
+// provesLoss reports whether an error means that somebody else may hold the lock already. A new set can replace a deleted one.
+func provesLoss(err error) bool {
+	return errors.Is(err, errTaken) || errors.Is(err, client.ErrNoShards)
+}
+
 // set stores l.holder in the lock's key with a fresh TTL, if the key has the expected value. It returns the time at which
 // it sent the request.
 func (l *lock) set(ctx context.Context, expected []byte) (sent time.Time, err error) {
@@ -185,6 +190,8 @@ func (l *lock) keepRenewing(ctx context.Context, next time.Time, report func(ren
 func (l *lock) watchKey(ctx context.Context, report func(renewal)) {
 	if _, err := keyspace.QueryValue(ctx, l.client, kv.GetChanged(l.key, l.holder)); err == nil {
 		report(renewal{err: errTaken})
+	} else if provesLoss(err) {
+		report(renewal{err: err})
 	}
 }
 
@@ -195,7 +202,7 @@ func (l *lock) release() {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), min(l.Timeout, l.TTL))
 	defer cancel()
-	if _, err := l.client.Propose(ctx, kv.CompareAndDelete(l.key, l.holder)); err != nil {
+	if _, err := l.client.Propose(ctx, kv.CompareAndDelete(l.key, l.holder)); err != nil && !provesLoss(err) {
 		l.Warn(fmt.Errorf("cannot release the lock %q, so it expires after %v: %w", l.Name, l.TTL, err))
 	}
 }

@@ -253,7 +253,7 @@ func (l *lock) supervise(g *guard, command *exec.Cmd, signals <-chan os.Signal) 
 				}
 			}
 			cause = fmt.Errorf("%w: %w", failure, r.err)
-			if errors.Is(r.err, errTaken) {
+			if provesLoss(r.err) {
 				kill()
 				<-ctx.Done()
 				return r.err
