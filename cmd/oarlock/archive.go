@@ -47,6 +47,9 @@ func newArchive() *cobra.Command {
 		},
 		RunE: func(c *cobra.Command, a []string) error {
 			path, destination := configAndFile(c, a)
+			if err := checkDestination("DESTINATION", destination); err != nil {
+				return err
+			}
 			if err := prepareTarget(c, path); err != nil {
 				return err
 			}

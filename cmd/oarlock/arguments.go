@@ -88,6 +88,29 @@ func refuseVerb(c *cobra.Command, path string) error {
 		"To copy the cluster's data to that path, write ./%[1]s", path, meantArgs))
 }
 
+// endsInMinutes matches a name such as shop-14:05, which has the form of an address.
+var endsInMinutes = regexp.MustCompile(`:[0-5][0-9]$`)
+
+// refuseNonPath fails if the argument with that name is what an unset variable leaves: nothing, or the CONFIG before it.
+func refuseNonPath(name, path string) error {
+	switch {
+	case path == "":
+		return withCode(exitUsage, fmt.Errorf("%s is empty", name))
+	case splitAddresses(path) != nil && !endsInMinutes.MatchString(path):
+		return withCode(exitUsage, fmt.Errorf("%s is missing, because %s is an address; for a path of that name, write %s",
+			name, path, shell.Word("./"+path)))
+	}
+	return nil
+}
+
+// checkDestination is refuseNonPath for a command that cannot write to standard output.
+func checkDestination(name, path string) error {
+	if path == stdioName {
+		return withCode(exitUsage, fmt.Errorf("%s cannot be standard output; give a path, such as ./-", name))
+	}
+	return refuseNonPath(name, path)
+}
+
 // isStrayVerb reports whether a word is one of strayVerbs, and no file has that name.
 func isStrayVerb(word string) bool {
 	if _, isVerb := strayVerbs[word]; !isVerb {

@@ -177,6 +177,15 @@ func TestUnsetVariableOfAScriptDoesNotChangeWhatACommandWorksOn(t *testing.T) {
 		"--shards is empty; give it a value":       {"lock", "--shards=", "name", "--", "true"},
 		"--from-backup is empty":                   {"init", path, "--from-backup", ""},
 		"--until has no value before --dry-run":    {"rollback", path, "b", "--until", "--dry-run"},
+		"FILE is empty":                            {"backup", ""},
+		"FILE is missing, because 127.0.0.1:1 is":  {"backup", "127.0.0.1:1"},
+		"write ./127.0.0.1:1,127.0.0.1:2":          {"backup", "--check", "127.0.0.1:1,127.0.0.1:2"},
+		"DESTINATION is missing, because":          {"archive", "127.0.0.1:1"},
+		"DESTINATION cannot be standard output":    {"archive", path, "-"},
+		"--to cannot be standard output":           {"recover", dir, "--to", "-"},
+		"--dir cannot be standard output":          {"state", "save", path, "--dir", "-"},
+		"DIR is empty":                             {"certs", ""},
+		"one running server, such as 127.0.0.1:1":  {"join", path, "4", "--from", "127.0.0.1:1,127.0.0.1:2"},
 		"flag is repeated":                         {"recover", dir, "--compare", "a", "--compare", "b"},
 		"is repeated, but":                         {"certs", dir, "--cluster", "shop", "--members", "1@a:1", "--members", "2@b:1"},
 		`"verify" is not a subcommand`:             {"backup", "--from-archive", dir, "verify"},
@@ -187,6 +196,12 @@ func TestUnsetVariableOfAScriptDoesNotChangeWhatACommandWorksOn(t *testing.T) {
 		oarlock(t, words...).fails(t, exitUsage, message)
 	}
 	require.NoFileExists(t, path)
+}
+
+func TestFileNameWithATimeIsNoAddress(t *testing.T) {
+	for _, name := range []string{"shop-14:05", "2026-01-31T14:05:00Z", "./host:4501", "s3://bucket:9000", "daily"} {
+		require.NoError(t, checkDestination("FILE", name))
+	}
 }
 
 func TestStrayWordGetsNoAdviceToInit(t *testing.T) {

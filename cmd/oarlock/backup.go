@@ -99,6 +99,9 @@ func newBackup() *cobra.Command {
 func (f *backupFlags) run(c *cobra.Command, given []string) error {
 	path, file := configAndFile(c, given)
 	reads := f.check || f.info
+	if err := refuseNonPath("FILE", file); err != nil {
+		return err
+	}
 	if err := refuseVerb(c, file); err != nil && !reads {
 		return err
 	}

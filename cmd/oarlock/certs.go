@@ -39,6 +39,9 @@ func newCerts() *cobra.Command {
 			"DIR/ca.crt.revoked. See docs/operate/tls.md.",
 		Args: exactArgs("DIR"),
 		RunE: func(c *cobra.Command, given []string) error {
+			if err := checkDestination("DIR", given[0]); err != nil {
+				return err
+			}
 			if c.Flags().Changed("revoke") {
 				return revokeCertificates(c, given[0], f.revoke)
 			}

@@ -54,6 +54,9 @@ func runJoin(path, word string, r join.Request, asJSON bool) error {
 	if err != nil || id == 0 {
 		return withCode(exitUsage, fmt.Errorf("ID %q is not a positive whole number", word))
 	}
+	if addresses := splitAddresses(r.From); len(addresses) > 1 {
+		return withCode(exitUsage, fmt.Errorf("--from takes the address of one running server, such as %s", addresses[0]))
+	}
 	r.Path, r.ID, r.ClientTLS, r.Dialer = path, raft.ServerID(id), clientTLS, adminDialer
 	joined, err := join.Run(r)
 	if errors.As(err, new(join.UsageError)) {

@@ -136,6 +136,9 @@ func recoverCluster(ctx context.Context, dirs []string, configPath string, f rec
 		return err
 	}
 	if f.outputFile != "" {
+		if err := checkDestination("--to", f.outputFile); err != nil {
+			return err
+		}
 		if err := cmp.Or(refuseStoreAsFlag("scratch", f.scratch, dirs), refuseStoreAsFlag("compare", f.compare, dirs)); err != nil {
 			return err
 		}

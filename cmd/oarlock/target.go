@@ -35,8 +35,16 @@ func needsFile(c *cobra.Command) bool {
 }
 
 // addressesIn returns the addresses in a CONFIG such as HOST:PORT,HOST:PORT or a list of members. It returns nil for a path.
-func addressesIn(path string) (addresses []string) {
-	if _, err := os.Lstat(path); err == nil || strings.ContainsAny(path, `/\`) {
+func addressesIn(path string) []string {
+	if _, err := os.Lstat(path); err == nil {
+		return nil
+	}
+	return splitAddresses(path)
+}
+
+// splitAddresses is addressesIn, even if a file has that name.
+func splitAddresses(path string) (addresses []string) {
+	if strings.ContainsAny(path, `/\`) {
 		return nil
 	}
 	for item := range strings.FieldsFuncSeq(path, func(r rune) bool { return r == ',' || unicode.IsSpace(r) }) {

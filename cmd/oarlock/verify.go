@@ -197,6 +197,7 @@ func newState() *cobra.Command {
 			return service.OutputOwner(g.conf, dir).Run(func() error { return g.saveStates(dir, raft.ServerID(replaced)) },
 				clientTLS.Certificate, clientTLS.Key, clientTLS.Authorities)
 		})
+	save.PreRunE = func(*cobra.Command, []string) error { return checkDestination("--dir", dir) }
 	save.Long = "Writes every replica's state at one entry. NAME.backup is a backup, and NAME.state has only the bytes of the\n" +
 		"state machine's snapshot. NAME.txt has one line for each value and each row; compare those files with diff. A state\n" +
 		"machine with its own format, other than MessagePack, gets no text."
