@@ -32,6 +32,9 @@ type settingsFile struct {
 	values map[string]string
 	lines  map[string]int
 	backup string // start.from_backup as it is written
+
+	// hasBlankBackup is true if start.from_backup is empty, and cancels no option. A template with an unset variable writes that.
+	hasBlankBackup bool
 }
 
 // ReadSettingsFile returns the options with the contents of o.SettingsFile. Run and ConfigOfRun then do not read it again.
@@ -86,6 +89,7 @@ func (o *Options) setStartOption(key, value string) (err error) {
 		if strings.Contains(value, "://") {
 			return errors.New("must be a file or a directory; export a bucket's archive with `oarlock backup --from-archive`")
 		}
+		o.file.hasBlankBackup = value == "" && o.InitialBackup == ""
 		o.InitialBackup = value
 	case "start.until":
 		o.UntilText = value

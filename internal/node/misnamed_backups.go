@@ -6,10 +6,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
+	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
+	"github.com/oarlock/oarlock/archive"
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/node/datadir"
 )
@@ -21,7 +25,7 @@ func (s *Spec) awaitMisnamedBackups() error {
 	if len(reports) == 0 {
 		return nil
 	}
-	return &waitError{reason: "this server begins no empty cluster: " + reports[0] + "; for an empty cluster, move that file away"}
+	return &waitError{reason: "this server begins no empty cluster: " + reports[0] + "; for an empty cluster, move it away"}
 }
 
 // describeMisnamedBackups names the backups in the directory of a server that has no backup to restore.
@@ -47,7 +51,26 @@ func (s *Spec) describeMisnamedBackups() (reports []string) {
 				"if it holds a backup, unpack it first; %s", path, s.restoreAdvice()))
 		}
 	}
+	if dir, found := findArchive(s.Self.Dir); found {
+		reports = append(reports, fmt.Sprintf("the archive %s was not restored, because only start.from_backup restores one", dir))
+	}
 	return reports
+}
+
+// findArchive looks for an archive in a directory, and up to two levels below it, as in archive/{cluster}.
+func findArchive(dir datadir.Dir) (location string, found bool) {
+	for _, pattern := range []string{"*.zst", "*/*.zst", "*/*/*.zst"} {
+		names, _ := fs.Glob(os.DirFS(dir.Path(".")), pattern) // It fails only for a malformed pattern.
+		if at := slices.IndexFunc(names, isArchiveObject); at >= 0 {
+			return dir.Path(filepath.Dir(names[at])), true
+		}
+	}
+	return "", false
+}
+
+func isArchiveObject(name string) bool {
+	_, ok := archive.NameTime(filepath.Base(name))
+	return ok
 }
 
 // headBytes covers the header of a gzip file, and the first bytes of its content.
@@ -75,6 +98,23 @@ func beginsLikeBackup(from io.Reader) bool {
 	return !errors.Is(err, backup.ErrFormat)
 }
 
+// tarBlockBytes is the alignment of the headers and the contents of files in the tar format.
+const tarBlockBytes = 512
+
+// tarredObject matches the name of an archive's object in a header, which may have cut it off.
+var tarredObject = regexp.MustCompile(`(full|tail|log)-\d{20}-\d{20}-`)
+
+// holdsBackup reports whether a stream is a backup, or is in the tar format and has a backup or an archive near its beginning.
+func holdsBackup(from io.Reader) bool {
+	head, _ := io.ReadAll(io.LimitReader(from, 16*headBytes)) // The stream is cut off, so an error is normal.
+	for block := range slices.Chunk(head, tarBlockBytes) {
+		if beginsLikeBackup(bytes.NewReader(block)) || tarredObject.Match(block) {
+			return true
+		}
+	}
+	return false
+}
+
 // packingMarks are the first bytes that zstd, pzstd, xz, bzip2, lz4, zip, 7-Zip and age write.
 var packingMarks = []string{"\x28\xb5\x2f\xfd", "\x50\x2a\x4d\x18", "\xfd7zXZ\x00", "BZh", "\x04\x22\x4d\x18", "PK\x03\x04", "7z\xbc\xaf", "age-encryption"}
 
@@ -87,11 +127,13 @@ func mayHoldBackup(name string, head []byte) bool {
 	}
 	isNamedBackup := strings.Contains(name, "backup")
 	switch filepath.Ext(name) {
-	case ".gpg", ".enc", ".br", ".tar": // These have no mark at their beginning.
+	case ".gpg", ".enc", ".br": // These have no mark at their beginning.
 		return isNamedBackup
+	case ".tar":
+		return isNamedBackup || holdsBackup(bytes.NewReader(head))
 	}
 	if content, err := gzip.NewReader(bytes.NewReader(head)); err == nil {
-		return isNamedBackup || beginsLikeBackup(content)
+		return isNamedBackup || holdsBackup(content)
 	}
 	return isNamedBackup && slices.ContainsFunc(packingMarks, func(mark string) bool { return bytes.HasPrefix(head, []byte(mark)) })
 }

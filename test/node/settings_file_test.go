@@ -21,6 +21,19 @@ func settingsFile(t *testing.T, text string) string {
 	return path
 }
 
+func TestEmptyBackupKeyBeginsNoClusterButStopsNoExistingOne(t *testing.T) {
+	c, blank := newListedCluster(t, 1), settingsFile(t, "[start]\nfrom_backup = ''")
+	c.change = func(o *oarlock.Options) { o.SettingsFile = blank }
+	_, err := oarlock.Run(c.ctx, c.options(1), c.members...)
+	require.ErrorContains(t, err, "settings.toml:2: start.from_backup: is empty")
+	for _, file := range []string{settingsFile(t, ""), blank} {
+		c.change = func(o *oarlock.Options) { o.SettingsFile = file }
+		c.run(1)
+		require.NoError(t, c.Nodes[1].WaitReady(c.ctx))
+		c.Stop(1)
+	}
+}
+
 func TestServerThatHadASettingsFileNeedsOneAtEveryStart(t *testing.T) {
 	c := newListedCluster(t, 1)
 	file := "missing.toml"
