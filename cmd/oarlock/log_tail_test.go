@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/statetext"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/feed"
 	"github.com/oarlock/oarlock/internal/slowtest"
@@ -98,7 +99,7 @@ func TestTailShowsWhichCommandsWereRefused(t *testing.T) {
 		true:  `"command":"eA=="}\n.*"refused":true}\n.*"refused":true,"undone":true}\n$`,
 	} {
 		var out strings.Builder
-		tail := tailer{asJSON: asJSON, out: bufio.NewWriter(&out)}
+		tail := tailer{asJSON: asJSON, out: bufio.NewWriter(&out), calls: statetext.NewCalls(nil)}
 		for _, item := range []feed.Item{{}, {Refused: true}, {Refused: true, Undone: true}} {
 			item.Kind, item.Command = feed.KindCommand, []byte("x")
 			require.NoError(t, tail.print(&item))
