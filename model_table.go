@@ -87,7 +87,7 @@ func (t *Table[K, V]) whole() Range[K, V] { return Range[K, V]((*typed.Table[K, 
 // runs your function.
 type Range[K comparable, V any] typed.Range[K, V]
 
-func (r Range[K, V]) selection() *typed.Selection { return new(typed.Range[K, V](r).Selection()) }
+func (r Range[K, V]) selection() *typed.Selection { return typed.Range[K, V](r).Selection() }
 
 // Prefix selects the keys that equal key in the given number of leading fields, in place of an earlier prefix. It compares
 // whole fields; for the beginning of a string, use StartsWith. A key that is not a struct has one field. Prefix panics if the

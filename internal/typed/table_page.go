@@ -17,29 +17,24 @@ import (
 // defaultResultBytesMax serves where no server has passed its limit.
 const defaultResultBytesMax = 2 << 20
 
-// A Selection is a Range without its types.
+// A Selection is a Range without its types. Pages use reflection, because generic code is compiled again for each type of table.
 type Selection struct {
 	table   *table
 	indexer *Indexer
 	span    rows.Span
-	keys    func(encoded []byte, rowKey reflect.Value) bool // decodes an entry's keys, and sets the one of the table
+	entry   reflect.Type // a struct with an entry's keys, of which the last is that of the table
 }
 
 // Selection returns the whole range.
-func (r Range[K, V]) Selection() Selection {
-	s := Selection{table: r.table, indexer: r.indexer, span: r.span(nil), keys: rows.ReadKey}
+func (r Range[K, V]) Selection() *Selection {
+	entry := reflect.TypeFor[struct{ InTable K }]()
 	if r.indexer != nil {
-		s.keys = func(encoded []byte, rowKey reflect.Value) bool {
-			var pair struct {
-				InIndex K
-				InTable V
-			}
-			isValid := rows.ReadKey(encoded, reflect.ValueOf(&pair).Elem())
-			rowKey.Set(reflect.ValueOf(&pair.InTable).Elem())
-			return isValid
-		}
+		entry = reflect.TypeFor[struct {
+			InIndex K
+			InTable V
+		}]()
 	}
-	return s
+	return &Selection{table: r.table, indexer: r.indexer, span: r.span(nil), entry: entry}
 }
 
 // A position is an entry of a selection (design/fills.md#pages).
@@ -64,7 +59,7 @@ func parseCursor(cursor string) (position, error) {
 }
 
 // each yields the entries from a position on, which may be zero. They are valid only during the call.
-func (s Selection) each(first position, yield func(position) bool) {
+func (s *Selection) each(first position, yield func(position) bool) {
 	t, span := s.table, s.span
 	if first.keys != nil {
 		span = spanFrom(span, first.keys[:first.sorted])
@@ -93,44 +88,48 @@ func (s Selection) each(first position, yield func(position) bool) {
 
 // Page implements oarlock.Table.Page. s may be nil.
 func (t *Table[K, V]) Page(s *Selection, cursor string, rowsMax int) (keys []K, found []V, next string, err error) {
-	h := t.open()
 	if s == nil {
-		s = new(t.Range().Selection())
+		s = t.Range().Selection()
 	}
-	var key K
-	first, err := s.begin(h, cursor, rowsMax, reflect.ValueOf(&key).Elem())
+	next, err = t.open().page(s, cursor, rowsMax, reflect.ValueOf(&keys).Elem(), reflect.ValueOf(&found).Elem())
+	return keys, found, next, err
+}
+
+// page appends to the slices keys and found.
+func (t *table) page(s *Selection, cursor string, rowsMax int, keys, found reflect.Value) (next string, err error) {
+	entry := reflect.New(s.entry).Elem()
+	first, err := s.begin(t, cursor, rowsMax, entry)
 	if err != nil {
-		return nil, nil, "", err
+		return "", err
 	}
-	h.set.isRunning = true
-	budget := newPageBudget[K, V](h.set)
+	t.set.isRunning = true
+	budget, key := newPageBudget(t), entry.Field(entry.NumField()-1)
 	s.each(first, func(p position) bool {
-		if !s.keys(p.keys, reflect.ValueOf(&key).Elem()) {
-			h.mustRead(errors.New("its key has another type"))
-		}
-		if len(keys) == rowsMax {
+		if keys.Len() == rowsMax {
 			next = p.cursor()
 			return false
 		}
-		data := h.find(reflect.ValueOf(&key).Elem())
+		t.mustRead(decodeKey(p.keys, entry))
+		data := t.find(key)
 		if data == nil { // An impure function has left this entry behind.
 			return true
 		}
-		var row V
-		h.mustRead(h.codec.decode(data, reflect.ValueOf(&row).Elem()))
-		if fits := budget.take(key, row); !fits && len(keys) > 0 {
+		row := reflect.New(found.Type().Elem()).Elem()
+		t.mustRead(t.codec.decode(data, row))
+		if fits := budget.take(key, row); !fits && keys.Len() > 0 {
 			next = p.cursor()
 			return false
 		}
-		keys, found = append(keys, key), append(found, row)
+		keys.Set(reflect.Append(keys, key))
+		found.Set(reflect.Append(found, row))
 		return true
 	})
-	h.set.isRunning = false
-	return keys, found, next, nil
+	t.set.isRunning = false
+	return next, nil
 }
 
-// begin checks the arguments of a page of the table t, and returns its first position.
-func (s *Selection) begin(t *table, cursor string, rowsMax int, scratch reflect.Value) (position, error) {
+// begin checks the arguments of a page of the table t, and returns its first position. It overwrites entry.
+func (s *Selection) begin(t *table, cursor string, rowsMax int, entry reflect.Value) (position, error) {
 	switch {
 	case s.table != t:
 		return position{}, errors.New("the range for a page belongs to another table")
@@ -140,51 +139,49 @@ func (s *Selection) begin(t *table, cursor string, rowsMax int, scratch reflect.
 		return position{}, nil
 	}
 	first, err := parseCursor(cursor)
-	if err == nil && !s.keys(first.keys, scratch) {
+	if err == nil && !rows.ReadKey(first.keys, entry) {
 		err = errBadCursor
 	}
 	return first, err
 }
 
-// A pageBudget counts the bytes that rows take in a result. Its node is nil in a command.
-type pageBudget[K comparable, V any] struct {
-	node    *node
-	pair    *pagePair[K, V]
-	encoder encoder
-	left    int
+// A pageBudget counts the bytes that rows take in a result. It is nil in a command.
+type pageBudget struct {
+	key, row *node
+	encoder  encoder
+	left     int
 }
 
-// pagePair has short names, because they count as bytes.
-type pagePair[K comparable, V any] struct {
-	K K
-	V V
-}
-
-var pageNodes sync.Map // the root of a result's tree for each type of pagePair
-
-func newPageBudget[K comparable, V any](set *tableSet) *pageBudget[K, V] {
-	b := &pageBudget[K, V]{left: cmp.Or(set.resultBytesMax, defaultResultBytesMax) / 2}
-	if isReplicated := set.writable && !set.isLone; isReplicated {
-		return b
+func newPageBudget(t *table) *pageBudget {
+	if isReplicated := t.set.writable && !t.set.isLone; isReplicated {
+		return nil
 	}
-	typ := reflect.TypeFor[pagePair[K, V]]()
-	root, found := pageNodes.Load(typ)
+	key, row := tableTypes(t.field.typ)
+	return &pageBudget{
+		key: resultNodeOf(key), row: resultNodeOf(row), left: cmp.Or(t.set.resultBytesMax, defaultResultBytesMax) / 2,
+		encoder: encoder{format: resultFormat, allowsInvalidText: true, keepsPointers: true},
+	}
+}
+
+var resultNodes sync.Map // the results of resultNodeOf, by type
+
+func resultNodeOf(typ reflect.Type) *node {
+	root, found := resultNodes.Load(typ)
 	if !found {
-		root, _ = pageNodes.LoadOrStore(typ, new(Codec).newTree(resultRoot, typ, reflect.Value{}, true).root)
+		root, _ = resultNodes.LoadOrStore(typ, new(Codec).newTree(resultRoot, typ, reflect.Value{}, true).root)
 	}
-	b.node, b.pair = root.(*node), new(pagePair[K, V])
-	b.encoder = encoder{format: resultFormat, allowsInvalidText: true, keepsPointers: true}
-	return b
+	return root.(*node)
 }
 
 // take counts a row, and reports whether it fits.
-func (b *pageBudget[K, V]) take(key K, row V) bool {
-	if b.node == nil {
+func (b *pageBudget) take(key, row reflect.Value) bool {
+	if b == nil {
 		return true
 	}
-	b.pair.K, b.pair.V, b.encoder.out = key, row, b.encoder.out[:0]
-	_ = b.encoder.value(b.node, reflect.ValueOf(b.pair).Elem()) // A result with that row fails in the same way, and says why.
-	b.left -= len(b.encoder.out)
+	e := &b.encoder
+	e.out = e.out[:0]
+	_, _ = e.value(b.key, key), e.value(b.row, row) // A result with that row fails in the same way, and says why.
+	b.left -= len(e.out)
 	return b.left >= 0
 }
 

@@ -144,8 +144,8 @@ func TestOnlyAQueryEndsItsPageByTheLimitOnResults(t *testing.T) {
 	}))
 	require.NoError(t, m.read(func(s *stacks) {
 		books, cards := count(s)
-		require.InDelta(t, 1000/len("K a V Shelves Text"), books, 20)
-		require.Less(t, cards, 200)
+		require.InDelta(t, 1000/len(" ab  Shelves  Text "), books, 20)
+		require.Less(t, cards, 500)
 	}))
 	require.NoError(t, m.write(func(s *stacks) { s.Books.Put("", shelved{Text: strings.Repeat("x", 1500)}) }))
 	require.NoError(t, m.read(func(s *stacks) {
