@@ -286,7 +286,13 @@ func TestRollbackLeavesOutAnUnfinishedRecoveryFromALostServer(t *testing.T) {
 
 func TestWorkingShardGetsItsDataBackAfterAFailedRefill(t *testing.T) {
 	t.Parallel()
-	c, file := newShardCluster(t, 1, withStores), filepath.Join(t.TempDir(), "backup")
+	c := newShardCluster(t, 1, func(o *oarlock.Options) {
+		withStores(o)
+		o.Settings["testing.keep_level"] = "true" // At level 3, the new set would begin above the backup, and need no refill.
+	})
+	_, err := c.Any().Upgrade(c.ctx, oarlock.UpgradeFinalize)
+	require.NoError(t, err)
+	file := filepath.Join(t.TempDir(), "backup")
 	c.putAll(c.createOf("disk", "files", 1), "old ")
 	c.backUpTo(file, oarlock.BackupOptions{})
 	require.NoError(t, c.Any().DeleteShards(c.ctx, "files"))
@@ -297,7 +303,7 @@ func TestWorkingShardGetsItsDataBackAfterAFailedRefill(t *testing.T) {
 	o := oarlock.RollbackOptions{Shards: "files", Progress: func(int64, int64) { interrupt() }}
 	require.ErrorIs(t, c.Any().Rollback(ctx, file, o), client.ErrUnknown)
 
-	_, err := c.operator(1).RecoverShard(c.ctx, group, client.RecoverOptions{Server: 1})
+	_, err = c.operator(1).RecoverShard(c.ctx, group, client.RecoverOptions{Server: 1})
 	require.NoError(t, err)
 	c.requireAll("files", "new ")
 }
