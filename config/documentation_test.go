@@ -35,10 +35,11 @@ var tableDocs = map[string]string{
 		"With a list of members, one port serves servers and clients. Servers that start in another way\n" +
 		"[need a `client_address`](starting.md#tls-with-a-file).\n\n" +
 		"[TLS](../operate/tls.md) describes how to create, renew and revoke certificates.",
-	"rights": "These lists grant access to clients based on the names in their certificates. **Without this table, every client has\n" +
+	"rights": "These lists grant access to clients by the names of their tokens or certificates. **Without this table, every client has\n" +
 		"full access.** With it, a client that is not listed can connect but do nothing else. `\"*\"` matches all clients.\n" +
 		"A table that lists nobody is refused.\n\n" +
-		"A listed name must match one of the certificate's subject alternative names (`DNS`, `URI`, `email`, `IP`) in full. The\n" +
+		"A token has the name that was given to `oarlock secret --client NAME`. The secret itself always has full access.\n\n" +
+		"With certificates, a listed name must match one of the subject alternative names (`DNS`, `URI`, `email`, `IP`) in full. The\n" +
 		"common name is used only if the certificate has no such names. Server certificates always have full access.\n\n" +
 		"`openssl x509 -in FILE -noout -subject -ext subjectAltName` shows the names of a certificate.\n\n" +
 		"Each server enforces its own copy, so [change the rights on all](../operate/tls.md#limit-what-clients-may-do).",

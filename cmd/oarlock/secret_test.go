@@ -12,6 +12,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -20,6 +21,7 @@ import (
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/secret"
 	"github.com/oarlock/oarlock/internal/slowtest"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -84,9 +86,43 @@ func TestCommandsNameTheCauseOfARefusal(t *testing.T) {
 		}
 	}
 	oarlock(t, "kv", "get", "-c", address, "k", "--timeout", "1s").fails(t, exitNoResult, "$OARLOCK_SECRET")
+	for _, command := range [][]string{{"bootstrap", "--timeout", "1s"}, {"member", "list", "--timeout", "1s"}, {"member", "wait", "--timeout", "1s"}, {"status"}} {
+		for _, target := range []string{address, c.config(1)} {
+			result := oarlock(t, append(command, target)...)
+			require.NotZero(t, result.code)
+			require.Contains(t, result.stdout+result.stderr, "$OARLOCK_SECRET", "%s %s", command, target)
+		}
+	}
 
-	require.NoError(t, os.WriteFile(filepath.Join(c.data(1), "revoked"), []byte("app\n"), 0o600))
-	app.run("member", "wait", address).fails(t, exitFailed, "refuses this client")
+	connected, err := client.New(client.Options{Servers: []string{address}, Secret: secret.Text(app.line)})
+	require.NoError(t, err)
+	defer func() { _ = connected.Close() }() // The servers refuse to end its session.
+	members := func() string {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		_, err := connected.Members(ctx)
+		return fmt.Sprint(err)
+	}
+	testcluster.Wait(t, "a connection", func() bool { return members() == "<nil>" })
+	revoke := func(id int) {
+		require.NoError(t, os.WriteFile(filepath.Join(c.data(id), "revoked"), []byte(app.line+"\n"), 0o600))
+	}
+	const revoked = "the token is probably revoked"
+	revoke(1)
+	testcluster.Wait(t, "the note", func() bool {
+		return strings.Contains(servers.run("status", address).stderr, "with a secret, the file `revoked`")
+	})
+	revoke(2)
+	app.run("member", "wait", address).fails(t, exitFailed, revoked, `"app"`)
+	testcluster.Wait(t, "the refusal", func() bool { return strings.Contains(members(), revoked) })
+	for _, command := range [][]string{{"bootstrap"}, {"member", "list"}, {"status"}, {"kv", "get", "k", "--timeout", "1s", "-c"}} {
+		for _, target := range []string{address, c.config(1)} {
+			result := app.run(append(command, target)...)
+			require.NotZero(t, result.code)
+			require.Contains(t, result.stdout+result.stderr, revoked, "%s %s", command, target)
+			require.NotContains(t, result.stdout+result.stderr, "client address")
+		}
+	}
 
 	second.kill()
 	other.start(c.args(2)...).awaitLog("has another secret")

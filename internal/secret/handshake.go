@@ -24,6 +24,9 @@ const serversName = "oarlock server"
 // ErrOther reports that the two sides of a connection have no secret in common.
 var ErrOther = errors.New("the server has another secret")
 
+// ErrRevoked reports that a server refuses a token of its own secret. TLS cannot carry the reason, but only one is likely.
+var ErrRevoked = errors.New("the token is probably revoked")
+
 // Dial opens a connection to an address. It returns when ctx is done.
 type Dial = func(ctx context.Context, address string) (net.Conn, error)
 
@@ -101,6 +104,9 @@ func (s *Secret) Over(plain Dial, orPlain bool) Dial {
 		progress.Note(ctx)
 		conn := tls.Client(raw, s.callSettings(serverName))
 		if err = conn.HandshakeContext(ctx); err == nil {
+			if s.values[0].isToken() {
+				return tokenConn{conn, s.values[0].name}, nil
+			}
 			return conn, nil
 		}
 		_ = raw.Close() // Nothing was sent that a failed close could lose.
@@ -115,6 +121,28 @@ func (s *Secret) Over(plain Dial, orPlain bool) Dial {
 		return nil, err
 	}
 }
+
+// tokenConn explains the server's refusal of a token. In TLS 1.3, that arrives after the caller has finished its handshake.
+type tokenConn struct {
+	net.Conn
+	name string
+}
+
+func (c tokenConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	// Package tls does not export the type of a received alert.
+	if alert, ok := errors.AsType[*net.OpError](err); ok && alert.Op == "remote error" && alert.Err.Error() == badCertificate.Error() {
+		err = fmt.Errorf("%w (%w): look for %q in the server's file `revoked`, and use a token with another name",
+			ErrRevoked, err, c.name)
+	}
+	return n, err
+}
+
+// NetConn returns the underlying connection, so that callers can set socket options.
+func (c tokenConn) NetConn() net.Conn { return c.Conn }
+
+// badCertificate is the alert with which a server refuses a caller (RFC 8446, section 6).
+const badCertificate = tls.AlertError(42)
 
 // callSettings returns the settings for one handshake, in which the caller answers with its key for the server's secret.
 func (s *Secret) callSettings(serverName string) *tls.Config {

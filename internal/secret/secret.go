@@ -183,14 +183,31 @@ func (s *Secret) Token(name string) (string, error) {
 	if err := s.RefuseToken(); err != nil {
 		return "", err
 	}
-	if !clientName.MatchString(name) || IsQuotedIn(name) {
-		return "", errors.New("a client's name must begin with a letter or a digit, and have at most 64 letters, digits and . _ @ -")
+	if !IsName(name) {
+		return "", errors.New("a client's name must begin with a letter or a digit, have at most 64 letters, digits and . _ @ -, " +
+			"and not look like a secret or a token")
 	}
 	var tokens []string
 	for _, v := range s.values {
 		tokens = append(tokens, encode(tokenPrefix+name+"-", slices.Concat(v.clientKey(name).Seed(), []byte(v.servers))))
 	}
 	return strings.Join(tokens, ","), nil
+}
+
+// IsName reports whether a client can have the name. No name looks like a secret or a token, not even like a cut one.
+func IsName(name string) bool {
+	lower := strings.ToLower(name)
+	return clientName.MatchString(name) && !strings.Contains(lower, secretPrefix) && !strings.Contains(lower, tokenPrefix)
+}
+
+// NamesOfTokens returns the clients' names if text consists of intact tokens, and otherwise nil.
+func NamesOfTokens(text string) (names []string) {
+	if s, err := Parse(text, ""); err == nil && s.values[0].isToken() {
+		for _, v := range s.values {
+			names = append(names, v.name)
+		}
+	}
+	return names
 }
 
 // quoted matches what is probably a secret or a token, even a cut one. A file named after them is shorter.

@@ -332,6 +332,25 @@ static void one_call_creates_no_cluster_if_that_is_forbidden(void) {
     free_members();
 }
 
+static void calls_name_the_missing_bootstrap(void) {
+    int port = free_ports(N);
+    assign_addresses();
+    /* LOCALHOST reaches the loopback interface, but is a host name like any other. */
+    for (int i = 0; i < N; i++) (void)snprintf(members[i].address, sizeof members[i].address, "LOCALHOST:%d", port + i);
+    for (int i = 0; i < N; i++) {
+        oar_node_options n = node_options(i);
+        n.flags = OAR_NODE_INSECURE;
+        run_member(i, n, 0);
+    }
+    for (int i = 0; i < N; i++) EVENTUALLY(has_problem(i, "oarlock bootstrap"));
+    FAILS_WITH(oar_server_wait_ready(members[0].server, 0), OAR_ERR_TIMEOUT, "oarlock bootstrap");
+    CHECK(oar_client_propose(members[0].client, NULL, "+1", 2, OAR_SECOND, NULL, NULL) != OAR_OK);
+    HAS(oar_last_error(), "oarlock bootstrap");
+    OK(oar_client_bootstrap(members[1].client, WAIT_MAX));
+    CHECK(increment_through(0) == 1);
+    free_members();
+}
+
 static void witness_executes_nothing_until_it_starts_as_a_full_member(void) {
     const oar_state_machine *vtables[] = {NULL, &machine_full};
     long sum = 0;
@@ -659,6 +678,7 @@ const struct test node_tests[] = {
     TEST(node, one_call_replaces_a_lost_disk_only_on_request),
     TEST(node, one_call_starts_three_servers_from_a_backup),
     TEST(node, one_call_creates_no_cluster_if_that_is_forbidden),
+    TEST(node, calls_name_the_missing_bootstrap),
     TEST(node, witness_executes_nothing_until_it_starts_as_a_full_member),
     TEST(node, join_covers_or_reports_every_group),
     TEST(node, join_ends_at_timeout_or_close),

@@ -151,6 +151,8 @@ class LogThread(threading.Thread):
             self._stops.events_dropped()
         elif event.kind == EventKind.FENCED:
             self._stops.group_stopped(event.group, event.text)
+        elif event.kind == EventKind.PROBLEM:
+            self._stops.problem_found(event.text)
 
     def free_subscription(self) -> None:
         """Frees the subscription. This also works if the thread was never started."""

@@ -316,7 +316,7 @@ class Server(AdminCaller):
 
     The server logs to the "oarlock" logger. ``log`` sets the log levels, such as "raft=debug,tcp=off,info"; None
     disables logging. Otherwise, if the program has set up no logging, an error that stops the server or one of its
-    shards goes to standard error. Methods may be called from any thread.
+    shards goes to standard error, and so does the need for a bootstrap. Methods may be called from any thread.
 
     ``application`` and ``application_version`` are recorded in backups. A server restored from such a backup refuses to
     start if its application name differs from the backup's. If the server must replay log entries from the backup, the

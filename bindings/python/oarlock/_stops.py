@@ -1,4 +1,4 @@
-"""Prints why a server has stopped, if the program has set up no logging. See docs/dev/design/bindings.md#stops."""
+"""Prints why a server has stopped or needs a bootstrap, if the program has set up no logging. See docs/dev/design/bindings.md#stops."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ DEFAULT_HANDLER = logging.NullHandler()
 
 _DEFAULT_GROUP = 1
 _STOPPED_SHARDS = "have stopped after a failure"  # These words identify that problem among those of a server.
+_BOOTSTRAP_COMMAND = "`oarlock bootstrap "
 
 log = logging.getLogger("oarlock.server")
 
@@ -29,7 +30,7 @@ def _is_logging_set_up() -> bool:
 
 
 class StopPrinter:
-    """Prints each error that stops one server or its shards, once."""
+    """Prints each error that stops one server or its shards, and its need for a bootstrap, once."""
 
     def __init__(self, server: int, name: str) -> None:
         self._server, self._name = server, name
@@ -47,6 +48,11 @@ class StopPrinter:
         """Handles the stop of a replica. The default group is left to ``watch_server``, because a repair may follow."""
         if group != _DEFAULT_GROUP:
             self._print(f"{self._name} has stopped group {group}", translate_advice(error))
+
+    def problem_found(self, problem: str) -> None:
+        """Handles a new problem. Unlike other waits at the start, that for a bootstrap never ends by itself."""
+        if _BOOTSTRAP_COMMAND in problem:
+            self._print(f"{self._name} waits", translate_advice(problem))
 
     def events_dropped(self) -> None:
         """Looks for stopped shards, whose events may be among the dropped ones."""

@@ -167,6 +167,20 @@ def test_a_stopped_shard_is_printed_although_its_event_was_dropped(start):
     assert_one_report(process.stderr.readline(), "OSError: no paper")
 
 
+@pytest.mark.parametrize("servers", [1, 3])
+def test_servers_that_need_a_bootstrap_print_the_command(start, servers):
+    process = start(f"""
+        for i in range(1, {servers} + 1):
+            local = options(i, {servers})
+            named = {{n: address.replace("127.0.0.1", "LOCALHOST") for n, address in local.members.items()}}
+            globals()[f"node{{i}}"] = oarlock.Node(dataclasses.replace(local, members=named, insecure=True), i, Fragile()).start()
+        time.sleep({TIMEOUT})
+    """)
+    for _ in range(servers):
+        line = process.stderr.readline()
+        assert "mount" in line and "run `oarlock bootstrap LOCALHOST:" in line, line
+
+
 def test_log_lines_deleted_shards_and_a_close_print_nothing(stderr_of):
     assert not stderr_of("""
         with oarlock.Node(options(), 1, Fragile(), kinds=KINDS, log="debug") as node:

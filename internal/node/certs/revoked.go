@@ -30,6 +30,7 @@ const (
 type revocations struct {
 	path     string
 	interval time.Duration
+	parse    func(path, content string) revokedList
 
 	readMu  sync.Mutex // held while the file is read; guards content
 	content []byte
@@ -45,7 +46,8 @@ type revocations struct {
 
 func newRevocations(path string) *revocations {
 	return &revocations{
-		path: path, interval: revokedInterval, conns: make(map[*revocableConn][]*x509.Certificate), accepted: make(map[string]string),
+		path: path, interval: revokedInterval, parse: parseRevoked,
+		conns: make(map[*revocableConn][]*x509.Certificate), accepted: make(map[string]string),
 	}
 }
 
@@ -79,7 +81,7 @@ func (r *revocations) reloadLocked() error {
 	r.mu.Unlock()
 	if err == nil && !bytes.Equal(content, r.content) {
 		r.content = content
-		r.activate(parseRevoked(r.path, string(content)))
+		r.activate(r.parse(r.path, string(content)))
 	}
 	return err
 }

@@ -27,8 +27,8 @@ func (f *Files) InheritRevocations(lines []string) error {
 	}
 	own := r.current()
 	var missing []string
-	for _, line := range parseRevoked(r.path, strings.Join(lines, "\n")).lines {
-		if !own.includes(parseRevoked(r.path, line)) {
+	for _, line := range r.parse(r.path, strings.Join(lines, "\n")).lines {
+		if !own.includes(r.parse(r.path, line)) {
 			missing = append(missing, line)
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"strings"
 
+	"github.com/oarlock/oarlock/internal/secret"
 	"github.com/oarlock/oarlock/internal/text/textfile"
 )
 
@@ -76,10 +77,35 @@ func decodeRevoked(path string, content []byte) ([]byte, error) {
 	return text, nil
 }
 
+func splitLines(content string) []string {
+	return strings.Split(strings.NewReplacer("\r\n", "\n", "\r", "\n", "\ufeff", "").Replace(content), "\n")
+}
+
+// parseRevokedTokens is parseRevoked for a server with a secret. A whole token stands for its name. The list keeps only
+// names, because other servers copy it.
+func parseRevokedTokens(path, content string) revokedList {
+	l := revokedList{names: make(map[string]bool)}
+	for i, line := range splitLines(content) {
+		text := strings.Trim(strings.TrimSpace(comment.ReplaceAllString(line, "")), `"`)
+		names := secret.NamesOfTokens(text)
+		if secret.IsName(text) {
+			names = []string{text}
+		}
+		if len(names) == 0 && text != "" && l.badLine == nil {
+			l.badLine = fmt.Errorf("%s:%d: the line revokes nothing: write one client's name on each line, as it was given to "+
+				"`oarlock secret --client`; only a rotation ends the secret itself", path, i+1)
+		}
+		for _, name := range names {
+			name = strings.ToLower(name)
+			l.names[name], l.lines = true, append(l.lines, name)
+		}
+	}
+	return l
+}
+
 func parseRevoked(path, content string) revokedList {
 	l := revokedList{names: make(map[string]bool), serials: make(map[string]bool)}
-	content = strings.NewReplacer("\r\n", "\n", "\r", "\n", "\ufeff", "").Replace(content)
-	for i, line := range strings.Split(strings.ToLower(content), "\n") {
+	for i, line := range splitLines(strings.ToLower(content)) {
 		text := strings.TrimSpace(comment.ReplaceAllString(line, ""))
 		name, err := canonicalName(text)
 		if err != nil {

@@ -24,6 +24,7 @@ func OfSecret(s *secret.Secret, cluster raft.ClusterID, revoked string, orPlain 
 		owner: Owner{Cluster: cluster}, now: time.Now, revoked: newRevocations(revoked), secret: s, orPlain: orPlain,
 		newestPair: new(keyPair), newestTrust: new(authorities),
 	}
+	f.revoked.parse = parseRevokedTokens
 	accept, err := s.Accept(ServerURI(cluster))
 	if err := errors.Join(err, f.revoked.reload()); err != nil {
 		return nil, err

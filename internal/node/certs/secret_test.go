@@ -139,3 +139,35 @@ func greet(t *testing.T, dial Dial, address string) string {
 	}
 	return string(answer)
 }
+
+func TestEachRevokedLineNamesATokenOrIsReported(t *testing.T) {
+	root := secret.New()
+	servers := side{Secrets: []int{0}}.parse(t, []string{root})
+	token, err := servers.Token("My-App")
+	require.NoError(t, err)
+	rotating, err := side{Secrets: []int{0, 1}}.parse(t, []string{root, secret.New()}).Token("My-App")
+	require.NoError(t, err)
+	open := func(line string) *Files {
+		path := filepath.Join(t.TempDir(), "revoked")
+		require.NoError(t, os.WriteFile(path, []byte("other # left\r\n"+line+"\n\n"), 0o600))
+		f, err := OfSecret(servers, raft.ClusterID{1}, path, false)
+		require.NoError(t, err)
+		return f
+	}
+	for _, line := range []string{"My-App", ` "my-app" `, token, token + " # leaked", rotating} {
+		f := open(line)
+		require.NoError(t, f.revoked.current().badLine)
+		require.True(t, f.revoked.current().has("My-App"))
+		require.Equal(t, []string{"other", "my-app"}, slices.Compact(f.Revocations()))
+	}
+	invalid := []string{root, strings.ToLower(token), secret.Variable + "=" + token, "My-App other", "a,b", "*", "serial=01", "oarlock server"}
+	for end := len("oarlock-token-"); end < len(token); end++ {
+		invalid = append(invalid, token[:end])
+	}
+	for _, line := range invalid {
+		f := open(line)
+		require.ErrorContains(t, f.revoked.current().badLine, "revoked:2: the line revokes nothing", line)
+		require.NotContains(t, f.revoked.current().badLine.Error(), line)
+		require.Equal(t, []string{"other"}, f.Revocations())
+	}
+}

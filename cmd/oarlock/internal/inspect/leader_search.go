@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"net"
 	"slices"
@@ -165,7 +166,10 @@ func (e *noLeaderError) Error() string { return e.text }
 // leader.
 func (o *LeaderSearch) Refusal() error {
 	for _, a := range o.Answers {
-		if refusesClient(a.Err) {
+		switch {
+		case errors.Is(a.Err, secret.ErrRevoked):
+			return fmt.Errorf("server %d refuses this client: %w", a.ID, a.Err)
+		case refusesClient(a.Err):
 			return fmt.Errorf("server %d refuses this client: %w; use a certificate that the server accepts", a.ID, a.Err)
 		}
 	}
@@ -197,10 +201,17 @@ func (o *LeaderSearch) explainNoLeader(c Cluster) error {
 		return cmp.Or(o.unknownAddresses, refusal)
 	}
 	var unreachable []raft.ServerID
+	var hungUp string
 	for _, a := range o.Answers {
 		if a.Err != nil {
 			unreachable = append(unreachable, a.ID)
 		}
+		if errors.Is(a.Err, io.EOF) {
+			hungUp = fmt.Sprintf("server %d closes the connection: %v", a.ID, a.Err)
+		}
+	}
+	if hungUp != "" && len(unreachable) == len(o.Answers) { // That server runs, so the advice to start it would mislead.
+		return &noLeaderError{"no server answers; " + hungUp}
 	}
 	slices.Sort(unreachable)
 	current, reportedLeader := o.MostCurrent()
