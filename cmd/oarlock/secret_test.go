@@ -67,6 +67,7 @@ func TestCommandsNameTheCauseOfARefusal(t *testing.T) {
 	c, servers, other := newListCluster(t, "shop", 2), newHolder(t), newHolder(t)
 	address := c.members[len("1@"):strings.Index(c.members, ",")]
 	first := servers.start(c.args(1, "--set", "rights.write=app")...)
+	first.awaitLog("waiting for server 2")
 	wrong := other.start(c.args(2)...)
 	first.awaitLog("has another secret")
 	wrong.awaitLog("has another secret")

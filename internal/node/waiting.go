@@ -10,6 +10,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/memlog"
@@ -32,16 +33,18 @@ func (e *waitError) Error() string { return e.reason }
 
 // waitReport remembers the last reason for a wait that was reported.
 type waitReport struct {
-	reason string
-	at     time.Time
+	reason  string
+	refused bool // the cause was a refusal, such as that of another secret, which is news after a mere silence
+	at      time.Time
 }
 
 // isDue reports whether the reason is new or should be repeated. If so, the caller must report it.
 func (r *waitReport) isDue(wait *waitError) bool {
-	if wait.reason == r.reason && time.Since(r.at) <= waitReportInterval {
+	refused := remote.RefusesClient(wait.cause)
+	if wait.reason == r.reason && refused == r.refused && time.Since(r.at) <= waitReportInterval {
 		return false
 	}
-	r.reason, r.at = wait.reason, time.Now()
+	r.reason, r.refused, r.at = wait.reason, refused, time.Now()
 	return true
 }
 
