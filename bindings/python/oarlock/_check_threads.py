@@ -15,6 +15,7 @@ from typing import Any, NamedTuple, Optional
 
 from . import _abi
 from ._blocking import machine_threads
+from ._failures import MACHINE_FAILURES
 from ._levels import LEVEL_MAX
 from ._locks import new_future
 from ._machine import Admitter, Entry, StateMachine, Typed, Versioned, _SnapshotBuffer, announce_schema, declaration, make_machine, pull_flags
@@ -23,10 +24,6 @@ from ._worker import as_result, format_traceback
 
 RULE = "a state machine works on the threads of a server"
 COMMANDS = 20
-
-# These exceptions count as failures of the state machine. SystemExit is one of them, as on a server; otherwise
-# sys.exit(0) in a state machine would end the test successfully.
-MACHINE_FAILURES = (Exception, SystemExit, GeneratorExit)
 
 Generate = Callable[[random.Random], bytes]
 Call = Callable[[], Any]

@@ -11,6 +11,10 @@ from typing import Optional
 # These exceptions may occur on one server and not on another.
 LOCAL_FAILURES = (MemoryError, RecursionError, OSError, ImportError)
 
+# These exceptions count as failures of the state machine. SystemExit is one of them, as on a server; otherwise
+# sys.exit(0) in a state machine would end the test successfully.
+MACHINE_FAILURES = (Exception, SystemExit, GeneratorExit)
+
 _RAISE = dis.opmap["RAISE_VARARGS"]
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Iterable
 
 from ._changing_queries import changed_fields
@@ -13,6 +14,8 @@ from ._references import fragile_references
 from ._refusals import Finding
 from ._set_order import ordered_sets
 
+log = logging.getLogger("oarlock")
+
 CHECKS: tuple[Callable[[Program], Iterable[Finding]], ...] = (
     fragile_references,  # It also finds the subclasses that the others need.
     varying_values,
@@ -22,3 +25,14 @@ CHECKS: tuple[Callable[[Program], Iterable[Finding]], ...] = (
     broken_locals,
     changed_variables,
 )
+
+
+def search(program: Program, checks: Iterable[Callable[[Program], Iterable[Finding]]]) -> list[Finding]:
+    """Runs the checks in their order. One that fails proves nothing, so it refuses nothing."""
+    findings: list[Finding] = []
+    for check in checks:
+        try:
+            findings += check(program)
+        except Exception:  # The application's own containers and time zones can raise anything.
+            log.warning("cannot search %s for mistakes", program.root.where, exc_info=True)
+    return findings

@@ -10,9 +10,9 @@ from typing import Any, Optional
 from .._values._after_restore import marked_names
 from .._values._attrs import caches_of
 from .._values._types import Type
-from ._functions import functions_in, unwrap
-from ._inference import Program, Value, member_of
-from ._search import CONSTRUCTORS, Body, Search, mangled
+from ._functions import functions_in, is_cached, mangled, member_of, unwrap
+from ._inference import Program, Value
+from ._search import CONSTRUCTORS, Body, Search
 from ._source import definition_of
 
 
@@ -30,11 +30,6 @@ def functions_from(cls: type, methods: Iterable[str]) -> list[Any]:
 def mention(functions: Iterable[Any], name: str) -> bool:
     """Reports whether any of the functions has a name, also as a string."""
     return any(name in function.__code__.co_names or name in function.__code__.co_consts for function in functions)
-
-
-def is_cached(cls: type, name: str) -> bool:
-    """Reports whether an attribute is a ``cached_property``."""
-    return type(member_of(cls, name)) is functools.cached_property or name in caches_of(cls)
 
 
 def is_set_after_restore(cls: type, name: str) -> bool:

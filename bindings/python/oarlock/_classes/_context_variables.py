@@ -9,7 +9,8 @@ import threading
 from collections.abc import Iterator
 from typing import Optional
 
-from ._inference import Program, resolve
+from ._functions import resolve
+from ._inference import Program
 from ._refusals import Finding
 from ._search import Body, Search
 

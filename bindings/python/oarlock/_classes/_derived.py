@@ -20,7 +20,8 @@ from .._values._forms import FORMS
 from .._values._objects import attributes_of
 from .._values._types import SCALARS, Type
 from ._constructors import functions_from, is_set_after_restore, mention
-from ._search import CONSTRUCTORS, mangled
+from ._functions import mangled
+from ._search import CONSTRUCTORS
 from ._source import definition_of
 
 VALUES_MAX = 200  # A larger object is not copied.

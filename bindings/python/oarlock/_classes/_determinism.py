@@ -14,7 +14,8 @@ from types import BuiltinFunctionType, ClassMethodDescriptorType, FunctionType, 
 from typing import Any, Optional
 
 from .._failures import is_application, is_ours
-from ._inference import Entrance, Program, bases_of, resolve
+from ._functions import bases_of, resolve
+from ._inference import Entrance, Program
 from ._logged_values import LoggedValues
 from ._refusals import Finding
 from ._search import Body, Reached, Search

@@ -10,10 +10,10 @@ from .._values._codecs import empty_value
 from .._values._empty_fields import collecting, explain_empty, omit_warning
 from .._values._objects import attributes_of
 from .._values._types import Type
-from ._implicit import called_name
-from ._inference import Entrance, Program, bases_of
+from ._functions import bases_of, called_name, mangled
+from ._inference import Entrance, Program
 from ._refusals import Finding
-from ._search import Search, mangled
+from ._search import Search
 
 _BY_NAME = frozenset(("setattr", "__setattr__", "vars", "__dict__"))
 

@@ -10,9 +10,8 @@ import itertools
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple, Optional
 
-from ._functions import functions_in, unwrap
-from ._implicit import called_name
-from ._inference import CONTAINERS_MAX, bases_of, resolve
+from ._functions import bases_of, called_name, functions_in, resolve, unwrap
+from ._inference import CONTAINERS_MAX
 from ._search import CONSTRUCTORS, Body
 
 _ONE_ITEM = frozenset(("get", "pop", "popleft", "setdefault", "min", "max", "next"))

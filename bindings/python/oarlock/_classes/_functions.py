@@ -6,14 +6,16 @@ It runs no code of the application. A global may be a lazy proxy, which the look
 
 from __future__ import annotations
 
+import ast
 import collections
 import contextlib
 import functools
 from collections.abc import Mapping
-from types import FunctionType, MethodType
+from types import FunctionType, MethodType, ModuleType
 from typing import Any
 
 from .._failures import is_application, is_ours
+from .._values._attrs import caches_of
 
 CONTAINER_METHODS = frozenset(name for cls in (list, set, dict, str, collections.deque, collections.Counter) for name in dir(cls))
 
@@ -63,3 +65,41 @@ def is_own(function: Any, packages: frozenset[str]) -> bool:
     if module.startswith("pydantic."):  # Models inherit its methods, and `pip install --target` hides that it is a library.
         return False
     return not is_ours(module) and is_application(module, function.__code__.co_filename, packages)
+
+
+def bases_of(cls: Any) -> tuple[type, ...]:
+    """Returns a class and its bases without asking its metaclass, or nothing for another value."""
+    return vars(type)["__mro__"].__get__(cls) if issubclass(type(cls), type) else ()
+
+
+def member_of(owner: Any, name: str) -> Any:
+    """Returns an attribute of a module or a class, or None."""
+    if issubclass(type(owner), ModuleType):
+        return namespace(owner, ModuleType).get(name)
+    return next((namespace(base, type)[name] for base in bases_of(owner) if name in namespace(base, type)), None)
+
+
+def is_cached(cls: type, name: str) -> bool:
+    """Reports whether an attribute is a ``cached_property``."""
+    return type(member_of(cls, name)) is functools.cached_property or name in caches_of(cls)
+
+
+def resolve(node: ast.expr, names: Mapping[str, Any]) -> Any:
+    """Returns the value of a dotted name, or None if it is not known."""
+    if isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id == "type" and len(node.args) == 1:
+        return resolve(node.args[0], names)
+    if isinstance(node, ast.Attribute):
+        owner = resolve(node.value, names)
+        return owner if node.attr == "__class__" else member_of(owner, node.attr)
+    return names.get(node.id) if isinstance(node, ast.Name) else None
+
+
+def called_name(call: ast.Call) -> str:
+    """Returns the last name before the parentheses."""
+    return str(getattr(call.func, "attr", getattr(call.func, "id", "")))
+
+
+def mangled(function: Any, name: str) -> str:
+    """Returns the name that an attribute in the source of a method has at run time."""
+    is_private = name.startswith("__") and not name.endswith("__")
+    return next((full for full in function.__code__.co_names if is_private and full.endswith(name)), name)

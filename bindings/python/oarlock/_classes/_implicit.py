@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterator
 from typing import Any
 
 from .._values._attrs import caches_of
-from ._inference import member_of
+from ._functions import called_name, member_of
 
 # Each text has the names of special methods, without their underscores. Of "a|b", only the first that exists runs.
 _TRUTH = "bool|len"
@@ -28,11 +28,6 @@ _FUNCTIONS = {
 }  # fmt: skip
 ON_ITEMS = {"sum": "add radd", "any": _TRUTH, "all": _TRUTH, **dict.fromkeys(("sort", "sorted", "min", "max", "heappush", "heappop", "insort"), "lt|gt")}
 _ACCESS: dict[type, str] = {ast.Load: "get", ast.Store: "set", ast.Del: "del"}
-
-
-def called_name(call: ast.Call) -> str:
-    """Returns the last name before the parentheses."""
-    return str(getattr(call.func, "attr", getattr(call.func, "id", "")))
 
 
 def operands(node: ast.AST) -> Iterator[tuple[ast.AST, str]]:

@@ -5,14 +5,12 @@ No result depends on it, unlike on ``_expressions``. It runs no code of the appl
 
 from __future__ import annotations
 
-import ast
 import itertools
 from collections.abc import Iterable, Mapping
-from types import ModuleType
 from typing import Any, NamedTuple
 
 from .._values._types import SCALARS, Field, Type
-from ._functions import namespace
+from ._functions import bases_of
 
 CONTAINERS_MAX = 4  # Nothing is known of a value inside more containers.
 ITEMS_MAX = 30  # So many items stand for a global container.
@@ -131,25 +129,3 @@ def built_in_result(name: str, subject: Values) -> Values:
     if name in ("items", "enumerate"):
         return inside(list, inside(dict, items))
     return inside(list, items) if name in ("values", "list", "tuple", "sorted", "reversed", "iter") else UNKNOWN
-
-
-def bases_of(cls: Any) -> tuple[type, ...]:
-    """Returns a class and its bases without asking its metaclass, or nothing for another value."""
-    return vars(type)["__mro__"].__get__(cls) if issubclass(type(cls), type) else ()
-
-
-def member_of(owner: Any, name: str) -> Any:
-    """Returns an attribute of a module or a class, or None."""
-    if issubclass(type(owner), ModuleType):
-        return namespace(owner, ModuleType).get(name)
-    return next((namespace(base, type)[name] for base in bases_of(owner) if name in namespace(base, type)), None)
-
-
-def resolve(node: ast.expr, names: Mapping[str, Any]) -> Any:
-    """Returns the value of a dotted name, or None if it is not known."""
-    if isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id == "type" and len(node.args) == 1:
-        return resolve(node.args[0], names)
-    if isinstance(node, ast.Attribute):
-        owner = resolve(node.value, names)
-        return owner if node.attr == "__class__" else member_of(owner, node.attr)
-    return names.get(node.id) if isinstance(node, ast.Name) else None

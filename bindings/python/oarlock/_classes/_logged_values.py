@@ -9,7 +9,7 @@ from __future__ import annotations
 import ast
 
 from ._flow import is_called_by
-from ._implicit import called_name
+from ._functions import called_name
 from ._search import Body
 
 # These functions and methods change nothing.

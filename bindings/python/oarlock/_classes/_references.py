@@ -9,9 +9,8 @@ from collections.abc import Iterator
 from .._values._types import Type
 from .._warnings import show_warning
 from ._constructors import mention, run_after_restore
-from ._functions import unwrap
-from ._implicit import called_name
-from ._inference import NONE, REBUILT, RECEIVED, UNKNOWN, Program, member_of
+from ._functions import called_name, member_of, unwrap
+from ._inference import NONE, REBUILT, RECEIVED, UNKNOWN, Program
 from ._refusals import Finding
 from ._search import Body, Search, read_commands
 

@@ -3,13 +3,8 @@
 from __future__ import annotations
 
 import json
-import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import NamedTuple
-
-from ._inference import Program
-
-log = logging.getLogger("oarlock")
 
 SEPARATOR = ".  "  # The texts also go into a status and a schema, so they have no line break.
 
@@ -41,14 +36,3 @@ class Refusals:
         """Raises TypeError unless all findings are marked."""
         if text := self.explain(findings):
             raise TypeError(text)
-
-
-def search(program: Program, checks: Iterable[Callable[[Program], Iterable[Finding]]]) -> list[Finding]:
-    """Runs the checks in their order. One that fails proves nothing, so it refuses nothing."""
-    findings: list[Finding] = []
-    for check in checks:
-        try:
-            findings += check(program)
-        except Exception:  # The application's own containers and time zones can raise anything.
-            log.warning("cannot search %s for mistakes", program.root.where, exc_info=True)
-    return findings

@@ -27,7 +27,7 @@ from .._values._types import LOOSE, SCALARS, Field, Type
 from .._warnings import show_warning
 from ._constructors import resets
 from ._derived import has_changed, is_lazy
-from ._implicit import called_name
+from ._functions import called_name
 from ._ordinary_classes import copy_constant
 
 log = logging.getLogger("oarlock")

@@ -14,8 +14,8 @@ from .._table import Table
 from .._values._objects import attributes_of
 from ._constructors import read_after_restore
 from ._flow import NOTHING, Fact, Facts, Flow, Frame, around, is_called_by, subject_of
-from ._implicit import called_name
-from ._inference import Program, resolve
+from ._functions import called_name, resolve
+from ._inference import Program
 from ._logged_values import has_no_effect
 from ._refusals import Finding
 from ._search import Body, Search
