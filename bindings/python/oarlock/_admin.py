@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Optional, TypeVar
 
-from . import _abi, _abi_admin
 from ._blocking import INTERVAL_NANOS, forbid_on_machine_thread, to_nanoseconds
 from ._calls import Caller, OrderFuture, completer
 from ._errors import Error, Failure, error_from_failure
+from ._ffi import _abi, _abi_admin
 from ._members import (
     AdminRequest,
     Change,

@@ -11,8 +11,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
 from typing import Any, Optional, TypeVar, Union
 
-from . import _abi, _abi_node, _client, _lifecycle, _node, _shared_port
-from ._abi_queue import Completion, CompletionReader, length_array
+from . import _client, _lifecycle, _node, _shared_port
 from ._aio_feed import Feed, wait_readable
 from ._backup import BackupInfo
 from ._blocking import BytesLike, as_bytes, start_thread, to_nanoseconds
@@ -20,6 +19,8 @@ from ._calls import query_options
 from ._config import Path
 from ._consistency import Consistency
 from ._errors import Closed, Error, TimeoutError, UnknownOutcome, UsageError
+from ._ffi import _abi, _abi_node
+from ._ffi._abi_queue import Completion, CompletionReader, length_array
 from ._members import Change, Member, Membership, MembershipPlan, Profile
 from ._operate import CheckResult, UpgradeAction, UpgradeStatus
 from ._server import Leadership, Server

@@ -5,10 +5,10 @@ from __future__ import annotations
 from datetime import datetime, timedelta, timezone
 from typing import Any, NamedTuple, Union
 
-from . import _abi
-from ._abi_backup import RESTORE_PARTIAL, InfoStruct, RestoreOptions
 from ._config import Config, Path, as_config, path_bytes
 from ._errors import UsageError
+from ._ffi import _abi
+from ._ffi._abi_backup import RESTORE_PARTIAL, InfoStruct, RestoreOptions
 
 EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 MICROSECOND = timedelta(microseconds=1)

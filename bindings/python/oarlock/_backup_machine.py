@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import threading
 
-from . import _abi, _lifecycle
-from ._abi_backup import SourceStruct
+from . import _lifecycle
 from ._backup import BackupInfo, call_for_backup_info
 from ._blocking import forbid_on_machine_thread, machine_threads
 from ._callbacks import Callbacks
 from ._config import Path, path_bytes
 from ._errors import Error
+from ._ffi import _abi
+from ._ffi._abi_backup import SourceStruct
 from ._levels import LEVEL_MAX
 from ._machine import StateMachine, declaration, pull_flags
 from ._replica import Replica

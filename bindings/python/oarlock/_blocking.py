@@ -12,8 +12,8 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Optional, TypeVar, Union
 
-from . import _abi
 from ._errors import UsageError, WouldDeadlock
+from ._ffi import _abi
 from ._locks import new_future
 from ._status import Status
 

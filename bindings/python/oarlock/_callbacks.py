@@ -10,9 +10,9 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Any, BinaryIO, Optional, cast
 
-from . import _abi, _abi_testing
 from ._errors import Error, StateMachineError
 from ._failures import MACHINE_FAILURES
+from ._ffi import _abi, _abi_testing
 from ._machine import Admitter, Declaration, Durable, DurableSyncer, Entry, StateMachine, Typed, Versioned, announce_schema
 from ._status import Status
 from ._topics import NotYet, collecting

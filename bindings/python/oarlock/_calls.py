@@ -11,11 +11,12 @@ from concurrent.futures import Future
 from concurrent.futures._base import FINISHED, PENDING
 from typing import Any, NamedTuple, Optional
 
-from . import _abi, _crowd, _lifecycle
-from ._abi_queue import CompletionReader
+from . import _crowd, _lifecycle
 from ._blocking import INTERVAL_NANOS, BytesLike, as_bytes, forbid_on_machine_thread, require_system_threads, to_nanoseconds
 from ._consistency import Consistency
 from ._errors import Closed, Error, UsageError, WouldDeadlock
+from ._ffi import _abi
+from ._ffi._abi_queue import CompletionReader
 from ._locks import FutureCondition, Mutex
 from ._status import Level
 

@@ -8,8 +8,7 @@ import warnings
 from collections.abc import Callable, Iterable
 from typing import Any, Optional, TypeVar, Union
 
-from . import _abi, _abi_shards, _lifecycle, _operate
-from ._abi_backup import BACKUP_FORCE, BACKUP_FULL_SPEED, BACKUP_HISTORY, BACKUP_PARTIAL, BackupOptions
+from . import _lifecycle, _operate
 from ._admin import AdminCaller
 from ._backup import BackupInfo, call_for_backup_info
 from ._blocking import BytesLike, forbid_on_machine_thread, run_interruptibly, to_nanoseconds
@@ -17,6 +16,8 @@ from ._calls import CallFuture, call_functions
 from ._config import Config, Path, as_config, path_bytes
 from ._errors import Error, UsageError
 from ._feed import Feed, FeedReader
+from ._ffi import _abi, _abi_shards
+from ._ffi._abi_backup import BACKUP_FORCE, BACKUP_FULL_SPEED, BACKUP_HISTORY, BACKUP_PARTIAL, BackupOptions
 from ._locks import Mutex
 from ._members import Profile, call_for_profile
 from ._operate import CheckResult, UpgradeAction, UpgradeStatus

@@ -7,8 +7,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Optional, Union
 
-from . import _abi, _abi_node
 from ._errors import Error, UsageError
+from ._ffi import _abi, _abi_node
 from ._lifecycle import Handle, pickling_error
 
 Path = Union[str, "os.PathLike[str]"]

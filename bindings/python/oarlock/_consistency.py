@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import ClassVar, Optional
 
-from ._abi_types import checked_int
 from ._errors import UsageError
+from ._ffi._abi_types import checked_int
 from ._status import Level
 
 

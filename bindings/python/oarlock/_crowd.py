@@ -11,9 +11,10 @@ import threading
 from collections import deque
 from typing import Any, Optional
 
-from . import _abi, _lifecycle
-from ._abi_queue import CompletionReader
+from . import _lifecycle
 from ._errors import Closed, Error
+from ._ffi import _abi
+from ._ffi._abi_queue import CompletionReader
 
 CALLERS_MIN = 24  # With fewer threads, the additional hop costs more than it saves.
 AWAKE_MAX = 4  # With only one, each thread would wait 5 ms for the GIL if another thread is computing.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from . import _abi
+from ._ffi import _abi
 
 
 class Counts(NamedTuple):

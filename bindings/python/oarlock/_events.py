@@ -6,9 +6,9 @@ import logging
 import threading
 from typing import Any, NamedTuple, Optional, Union
 
-from . import _abi
 from ._blocking import forbid_on_machine_thread, wait_in_intervals
 from ._errors import Closed, Error
+from ._ffi import _abi
 from ._lifecycle import Handle, pickling_error
 from ._status import EventKind, Role, Status
 from ._stops import StopPrinter

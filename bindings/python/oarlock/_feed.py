@@ -12,9 +12,10 @@ from collections import deque
 from time import monotonic
 from typing import Any, BinaryIO, ClassVar, NamedTuple, Optional, cast
 
-from . import _abi, _abi_feed, _lifecycle
+from . import _lifecycle
 from ._blocking import INTERVAL_SECONDS, forbid_on_machine_thread, to_nanoseconds
 from ._errors import Closed, Error, FeedGone, TimeoutError
+from ._ffi import _abi, _abi_feed
 from ._locks import Mutex
 from ._status import Status
 

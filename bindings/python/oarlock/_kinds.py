@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Optional, Union
 
-from . import _abi, _abi_node, _abi_shards
+from ._ffi import _abi, _abi_node, _abi_shards
 from ._machine import StateMachine, declaration, worker_flags
 
 

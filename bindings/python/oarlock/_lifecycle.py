@@ -7,8 +7,8 @@ import logging
 import os
 from typing import Optional, Protocol
 
-from . import _abi
 from ._errors import FORK_ADVICE, Closed, Error, ForkedError, UsageError
+from ._ffi import _abi
 from ._status import Status
 
 log = logging.getLogger("oarlock")

@@ -6,8 +6,8 @@ import enum
 from collections.abc import Iterable
 from typing import Any, NamedTuple, Optional, Union
 
-from . import _abi, _abi_admin, _abi_node
 from ._errors import Error, Failure, UsageError, error_from_failure
+from ._ffi import _abi, _abi_admin, _abi_node
 from ._status import Status
 
 

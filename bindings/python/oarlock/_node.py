@@ -7,12 +7,13 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from typing import Any, Optional, Union, cast
 
-from . import _abi, _abi_node, _lifecycle, _shared_port
+from . import _lifecycle, _shared_port
 from ._blocking import forbid_on_machine_thread, run_interruptibly, to_nanoseconds
 from ._calls import call_functions
 from ._client import Client
 from ._config import Config, NodeOptions, Path, path_bytes
 from ._errors import Closed, UsageError
+from ._ffi import _abi, _abi_node
 from ._kinds import Kinds
 from ._locks import Mutex
 from ._machine import StateMachine

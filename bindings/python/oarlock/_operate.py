@@ -6,8 +6,8 @@ import enum
 import json
 from typing import NamedTuple
 
-from . import _abi, _abi_operate
 from ._errors import UsageError
+from ._ffi import _abi, _abi_operate
 
 
 class UpgradeAction(enum.IntEnum):

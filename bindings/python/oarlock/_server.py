@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from typing import Any, NamedTuple, Optional, Protocol, TypeVar, Union
 
-from . import _abi, _abi_admin, _abi_node, _lifecycle, _shared_port
+from . import _lifecycle, _shared_port
 from ._admin import AdminCaller
 from ._blocking import (
     BytesLike,
@@ -31,6 +31,7 @@ from ._consistency import Consistency
 from ._errors import Closed, Error, TimeoutError, WouldDeadlock, translate_advice
 from ._events import Events, LogThread
 from ._feed import Feed, FeedReader
+from ._ffi import _abi, _abi_admin, _abi_node
 from ._fingerprint import build_hash, program_fingerprint
 from ._kinds import Kinds, Machines, checked_kinds
 from ._locks import Mutex

@@ -6,8 +6,9 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar, Union
 
-from . import _abi, _abi_shards, _lifecycle
+from . import _lifecycle
 from ._blocking import BytesLike
+from ._ffi import _abi, _abi_shards
 
 T = TypeVar("T", covariant=True)
 U = TypeVar("U")

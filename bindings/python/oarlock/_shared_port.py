@@ -9,8 +9,8 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any
 
-from . import _abi, _abi_node
 from ._blocking import start_thread, to_nanoseconds
+from ._ffi import _abi, _abi_node
 from ._status import Status
 from ._worker import format_error_line
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import logging
 
-from . import _abi
 from ._errors import translate_advice
+from ._ffi import _abi
 from ._locks import Mutex
 from ._status import Status
 

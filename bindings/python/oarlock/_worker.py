@@ -19,11 +19,11 @@ from collections.abc import Callable
 from itertools import repeat
 from typing import Any, BinaryIO, Optional, cast
 
-from . import _abi
-from ._abi_queue import length_array
 from ._blocking import machine_threads, require_system_threads
 from ._errors import Error, QueryError, RejectedError
 from ._failures import Explained, text_of
+from ._ffi import _abi
+from ._ffi._abi_queue import length_array
 from ._kinds import Machines
 from ._machine import (
     Admitter,

@@ -6,14 +6,14 @@ import random
 from collections.abc import Callable
 from typing import Optional, TypeVar
 
-from . import _abi_testing
-from ._checks import Examples, Reopen, run_checks
 from ._classes._replicated import get_model
-from ._cluster import Cluster
+from ._ffi import _abi_testing
 from ._machine import StateMachine
 from ._replica import Replica
 from ._report import CheckFailed, Command, Finding, Report
-from ._simulated_calls import CheckedReplica, call_generator, describe_calls
+from ._testing._checks import Examples, Reopen, run_checks
+from ._testing._cluster import Cluster
+from ._testing._simulated_calls import CheckedReplica, call_generator, describe_calls
 from ._warnings import show_warning
 
 __all__ = ["CheckFailed", "Cluster", "Command", "Finding", "Report", "check_state_machine", "simulate", "simulate_calls"]

@@ -164,8 +164,9 @@ def execute(replica, index: int, command: bytes):
 
 
 def print_history(seeds: int, domain: bool) -> None:
-    if sent_values := sys.modules.get("oarlock._classes._sent_values"):  # Logs also have the calls that today's callers refuse.
-        sent_values._require_whole = lambda *_: None
+    for name, module in list(sys.modules.items()):  # Its folder differs between releases.
+        if name.endswith("._sent_values"):  # Logs also have the calls that today's callers refuse.
+            module._require_whole = lambda *_: None
     for seed in range(seeds):
         calls = Calls(seed, domain and seed % 2 == 1)
         replicas = [calls.replica(level) for level in (0, 1, 2)]

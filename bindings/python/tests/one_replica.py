@@ -13,7 +13,6 @@ import threading
 import oarlock
 from oarlock._locks import Mutex
 from oarlock._msgpack import unpack
-from oarlock._simulated_calls import call_generator
 from oarlock._topics import collecting
 
 
@@ -136,6 +135,8 @@ def holder(hint, initial, **options):
 
 def generated_values(kind):
     """Yields the values of a ``holder`` after the commands that ``simulate_calls`` generates. It must accept them all."""
+    from oarlock._testing._simulated_calls import call_generator  # The packages of releases also import this file.
+
     client, rng = OneReplica(kind), random.Random(0)
     generate = call_generator(client.replica.model, "command", None)
     for _ in range(15):

@@ -10,8 +10,8 @@ import pytest
 from conftest import TIMEOUT, Counter, free_ports, wait_until
 
 import oarlock
-from oarlock import _abi
-from oarlock._abi_types import SizedStruct, struct_fields
+from oarlock._ffi import _abi
+from oarlock._ffi._abi_types import SizedStruct, struct_fields
 from oarlock._worker import Worker
 
 

@@ -20,7 +20,7 @@ from conftest import TIMEOUT
 
 import oarlock
 import oarlock.testing
-from oarlock._check_threads import check_threads
+from oarlock._testing._check_threads import check_threads
 from oarlock.testing import CheckFailed, check_state_machine, simulate
 
 

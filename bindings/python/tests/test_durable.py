@@ -119,7 +119,7 @@ def test_a_start_with_a_damaged_log_saves_the_database_if_a_thread_fetches_work(
     server = oarlock.Server(config, 1, SyncedLedger(path))
     try:
         with pytest.raises(oarlock.Error, match="no thread fetches work"):  # A C program may start its threads later.
-            oarlock._abi.check(server._core.starter(server._core.handle.number))
+            oarlock._ffi._abi.check(server._core.starter(server._core.handle.number))
         assert not saved()
         with pytest.raises(oarlock.Error, match="oarlock recover"):
             server.start()

@@ -19,7 +19,8 @@ from test_interrupts import interrupt_at
 import oarlock
 import oarlock.aio
 import oarlock.testing
-from oarlock import FeedKind, _abi, _abi_feed
+from oarlock import FeedKind
+from oarlock._ffi import _abi, _abi_feed
 
 
 class Recorder(oarlock.StateMachine):

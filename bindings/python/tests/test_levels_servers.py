@@ -11,7 +11,8 @@ from test_node import options  # noqa: F401
 
 import oarlock
 import oarlock.testing
-from oarlock import _abi_types, _machine
+from oarlock import _machine
+from oarlock._ffi import _abi_types
 from oarlock._msgpack import unpack
 from oarlock.collections import Dict
 

@@ -86,7 +86,7 @@ sys.exit(4)
 
 
 def test_importing_the_package_does_not_load_the_library(script):
-    process = script("import oarlock\nfrom oarlock import _abi\nimport atexit\nassert not _abi.is_loaded()\n")
+    process = script("import oarlock\nfrom oarlock._ffi import _abi\nimport atexit\nassert not _abi.is_loaded()\n")
     expect_exit(process, 0)
 
 

@@ -12,7 +12,8 @@ import pytest
 from conftest import SEED, TIMEOUT, wait_until
 
 import oarlock
-from oarlock import _abi, _worker
+from oarlock import _worker
+from oarlock._ffi import _abi
 from oarlock._machine import EntryFields
 from oarlock.testing import Cluster
 

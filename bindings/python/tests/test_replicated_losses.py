@@ -15,7 +15,7 @@ import pytest
 from one_replica import OneReplica, holder, start
 
 import oarlock
-from oarlock._classes import _sent_values
+from oarlock._classes._lint import _sent_values
 from oarlock._classes._replicated import get_model
 
 

@@ -447,7 +447,7 @@ def test_the_mark_of_a_part_counts_for_the_outer_class(load):
 
 
 def test_a_failing_search_refuses_nothing(load, monkeypatch, caplog):
-    monkeypatch.setattr(oarlock._classes._search, "operands", None)
+    monkeypatch.setattr(oarlock._classes._lint._search, "operands", None)
     assert serve(load(desk("")))[1] == []
     assert "cannot search" in caplog.text
     caplog.clear()

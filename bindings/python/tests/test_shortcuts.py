@@ -17,9 +17,10 @@ from one_replica import OneReplica, holder, is_schema_of, upgraded
 from test_msgpack import random_value
 
 import oarlock
-from oarlock import _abi, _worker
+from oarlock import _worker
+from oarlock._classes._lint._sent_values import checking_calls
 from oarlock._classes._replicated import decode_answer, get_model
-from oarlock._classes._sent_values import checking_calls
+from oarlock._ffi import _abi
 from oarlock._msgpack import Reader, pack, unpack, unpack_at
 from oarlock._values._codecs import encoder
 from oarlock._values._schema import Schema, items_of, may_hold_default
@@ -159,7 +160,7 @@ def test_readers_agree_with_the_general_code_on_generated_types(seed):
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.usefixtures("recwarn")  # Some values lose an attribute.
 def test_writers_agree_with_the_converters_on_generated_types(seed, monkeypatch):
-    monkeypatch.setattr(oarlock._classes._sent_values, "_require_whole", lambda *_: None)  # It runs after either of them.
+    monkeypatch.setattr(oarlock._classes._lint._sent_values, "_require_whole", lambda *_: None)  # It runs after either of them.
     def general(method, value):
         return pack({"Method": method.name, "Args": {"Value": encoder(method.arguments["value"].type, True)(value), "Count": 1}})
 
@@ -253,7 +254,7 @@ def test_a_generated_argument_is_refused_or_gets_a_warning_exactly_if_it_would_a
         with warnings.catch_warnings(record=True):
             is_refused = "would lose" in outcome(method.encode_call, (value,), {})
         with monkeypatch.context() as patch, warnings.catch_warnings(record=True) as caught:
-            patch.setattr(oarlock._classes._sent_values, "_require_whole", lambda *_: None)
+            patch.setattr(oarlock._classes._lint._sent_values, "_require_whole", lambda *_: None)
             # Add a new check, because each shows a warning only once.
             call = checking_calls(method.encode_call, method.arguments, True)((value,), {})
         is_changed = program.describe(method.decode_arguments(unpack(call)["Args"])["value"]) != program.describe(value)

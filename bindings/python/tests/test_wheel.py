@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from oarlock import _abi
+from oarlock._ffi import _abi
 
 PACKAGE = Path(__file__).resolve().parents[1]
 ROOT = PACKAGE.parents[1]
@@ -82,7 +82,7 @@ def check_installation(wheel: Path, tmp_path: Path) -> None:
 
 def test_a_wheel_has_the_library_inside_and_runs_outside_of_the_repository(wheel, tmp_path):
     with zipfile.ZipFile(wheel) as archive:
-        assert {"oarlock/liboarlock.so.1", "oarlock/py.typed", "oarlock/_abi.py"} <= set(archive.namelist())
+        assert {"oarlock/liboarlock.so.1", "oarlock/py.typed", "oarlock/_ffi/_abi.py"} <= set(archive.namelist())
     check_installation(wheel, tmp_path)
 
 

@@ -10,9 +10,9 @@ from .._values._generated import UsualCall, answer_writer, usual_call
 from .._values._generated_packers import has_distinct_keys
 from .._values._schema import ProgramMismatch, items_of, lacks_version
 from .._values._types import Field
+from ._lint._sent_values import result_check
 from ._pages import PAGE_BYTES_MAX, USUAL_TAIL, with_page_size
 from ._replicated import Method, Model
-from ._sent_values import result_check
 
 T = TypeVar("T")
 

@@ -9,9 +9,9 @@ import threading
 from collections.abc import Iterator
 from typing import Optional
 
-from ._functions import resolve
+from .._functions import resolve
+from .._refusals import Finding
 from ._inference import Program
-from ._refusals import Finding
 from ._search import Body, Search
 
 _DECIMAL_SETTINGS = ("prec", "rounding", "Emin", "Emax", "capitals", "clamp", "traps")

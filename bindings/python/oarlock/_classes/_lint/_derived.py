@@ -16,13 +16,13 @@ from decimal import Decimal
 from types import CodeType, SimpleNamespace
 from typing import Any, Optional
 
-from .._values._forms import FORMS
-from .._values._objects import attributes_of
-from .._values._types import SCALARS, Type
+from ..._values._forms import FORMS
+from ..._values._objects import attributes_of
+from ..._values._types import SCALARS, Type
+from .._functions import mangled
+from .._source import definition_of
 from ._constructors import functions_from, is_set_after_restore, mention
-from ._functions import mangled
 from ._search import CONSTRUCTORS
-from ._source import definition_of
 
 VALUES_MAX = 200  # A larger object is not copied.
 

@@ -6,9 +6,9 @@ from array import array
 from ctypes import POINTER, addressof, byref, c_char, c_int, c_size_t, cast, sizeof
 from typing import Any, Union
 
+from .._errors import Error, Failure, error_from_failure
+from .._status import Status
 from ._abi import COMPLETION, FOREVER, CompletionStruct, check, library
-from ._errors import Error, Failure, error_from_failure
-from ._status import Status
 
 Completion = tuple[int, Union[bytes, Error], int]  # A Completion holds the tag, the result or error, and the log index.
 

@@ -17,18 +17,18 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from types import FunctionType
 from typing import Any, Optional
 
-from .._errors import TooLarge
-from .._msgpack import DEPTH_MAX
-from .._values._attrs import caches_of
-from .._values._codecs import new_container, progress
-from .._values._objects import RESOURCES, attributes_of, settings_of, slots_of
-from .._values._records import MODEL_SLOTS, watched_fields
-from .._values._types import LOOSE, SCALARS, Field, Type
-from .._warnings import show_warning
+from ..._errors import TooLarge
+from ..._msgpack import DEPTH_MAX
+from ..._values._attrs import caches_of
+from ..._values._codecs import new_container, progress
+from ..._values._objects import RESOURCES, attributes_of, settings_of, slots_of
+from ..._values._records import MODEL_SLOTS, watched_fields
+from ..._values._types import LOOSE, SCALARS, Field, Type
+from ..._warnings import show_warning
+from .._functions import called_name
+from .._ordinary_classes import copy_constant
 from ._constructors import resets
 from ._derived import has_changed, is_lazy
-from ._functions import called_name
-from ._ordinary_classes import copy_constant
 
 log = logging.getLogger("oarlock")
 

@@ -7,12 +7,12 @@ import collections
 from collections.abc import Iterator
 from typing import Any
 
-from .._values._objects import attributes_of
-from .._values._types import Field, Type
-from ._functions import called_name, functions_in, mangled, unwrap
-from ._refusals import Finding
+from ..._values._objects import attributes_of
+from ..._values._types import Field, Type
+from .._functions import called_name, functions_in, mangled, unwrap
+from .._refusals import Finding
+from .._source import definition_of
 from ._search import CONSTRUCTORS
-from ._source import definition_of
 
 _DISPLAYS: dict[type, str] = {ast.Dict: "dict", ast.DictComp: "dict", ast.List: "list", ast.ListComp: "list", ast.Tuple: "tuple"}
 

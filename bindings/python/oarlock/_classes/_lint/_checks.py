@@ -5,13 +5,13 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterable
 
+from .._refusals import Finding
 from ._changing_queries import changed_fields
 from ._context_variables import inherited_variables
 from ._determinism import varying_values
 from ._inference import Program
 from ._outside_state import broken_locals, changed_variables
 from ._references import fragile_references
-from ._refusals import Finding
 from ._set_order import ordered_sets
 
 log = logging.getLogger("oarlock")

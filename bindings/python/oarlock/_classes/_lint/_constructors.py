@@ -7,13 +7,13 @@ import functools
 from collections.abc import Iterable
 from typing import Any, Optional
 
-from .._values._after_restore import marked_names
-from .._values._attrs import caches_of
-from .._values._types import Type
-from ._functions import functions_in, is_cached, mangled, member_of, unwrap
+from ..._values._after_restore import marked_names
+from ..._values._attrs import caches_of
+from ..._values._types import Type
+from .._functions import functions_in, is_cached, mangled, member_of, unwrap
+from .._source import definition_of
 from ._inference import Program, Value
 from ._search import CONSTRUCTORS, Body, Search
-from ._source import definition_of
 
 
 def functions_from(cls: type, methods: Iterable[str]) -> list[Any]:

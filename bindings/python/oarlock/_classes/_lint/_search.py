@@ -17,13 +17,13 @@ from collections.abc import Iterator, Mapping
 from types import BuiltinFunctionType, MethodType
 from typing import Any, NamedTuple, Optional, Union
 
-from .._values._objects import attributes_of
-from .._values._types import Type, assigned_names
-from ._caller_defaults import CallerDefault, from_caller
-from ._functions import CONTAINER_METHODS, bases_of, called_name, functions_in, is_own, mangled, member_of, namespace, resolve, unwrap, visible_names
+from ..._values._objects import attributes_of
+from ..._values._types import Type, assigned_names
+from .._caller_defaults import CallerDefault, from_caller
+from .._functions import CONTAINER_METHODS, bases_of, called_name, functions_in, is_own, mangled, member_of, namespace, resolve, unwrap, visible_names
+from .._source import definition_of
 from ._implicit import ON_ITEMS, accessors, operands, special_methods, validators
 from ._inference import FOREIGN, NONE, REBUILT, RECEIVED, UNKNOWN, Entrance, Program, Value, Values, built_in_result, inside, items_of, literal, union
-from ._source import definition_of
 
 CONSTRUCTORS = ("__init__", "__post_init__", "model_post_init")
 READINGS_MAX = 8  # A function is read for so many different arguments, and then once for unknown ones.

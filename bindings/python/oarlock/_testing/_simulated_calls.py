@@ -11,19 +11,19 @@ import uuid
 from collections.abc import Callable, Iterable
 from typing import Any, BinaryIO, NoReturn, Optional, cast
 
-from ._classes._replicated import Method, Model
-from ._connection import Connection, Options, Target, for_schema
-from ._decoded_calls import decode_call
-from ._links import BlockingRequests
-from ._machine import Entry
-from ._msgpack import pack
-from ._proxy import new_proxy
-from ._replica import Replica
-from ._report import Finding
-from ._values._codecs import encoder
-from ._values._forms import DECLARED_FORMS
-from ._values._schema import Schema
-from ._values._types import LOOSE, SCALARS, Type
+from .._classes._replicated import Method, Model
+from .._connection import Connection, Options, Target, for_schema
+from .._decoded_calls import decode_call
+from .._links import BlockingRequests
+from .._machine import Entry
+from .._msgpack import pack
+from .._proxy import new_proxy
+from .._replica import Replica
+from .._report import Finding
+from .._values._codecs import encoder
+from .._values._forms import DECLARED_FORMS
+from .._values._schema import Schema
+from .._values._types import LOOSE, SCALARS, Type
 
 MakeCall = Callable[[Any, random.Random], object]
 

@@ -6,15 +6,15 @@ import ast
 from collections.abc import Callable, Container, Iterator
 from typing import Any
 
-from .._tables._initial_locals import IMMUTABLES, is_empty, local_value
-from .._values._after_restore import marked_names
-from .._values._objects import RESOURCES
-from .._values._types import Type
+from ..._tables._initial_locals import IMMUTABLES, is_empty, local_value
+from ..._values._after_restore import marked_names
+from ..._values._objects import RESOURCES
+from ..._values._types import Type
+from .._functions import functions_in, mangled, member_of, resolve, unwrap
+from .._rebuilt_locals import CHANGES, Parents, Use, Verdict, has_source, locals_of, use_of, verdict_of
+from .._refusals import Finding
 from ._constructors import functions_from
-from ._functions import functions_in, mangled, member_of, resolve, unwrap
 from ._inference import Entrance, Program
-from ._rebuilt_locals import CHANGES, Parents, Use, Verdict, has_source, locals_of, use_of, verdict_of
-from ._refusals import Finding
 from ._search import CONSTRUCTORS, Search
 
 

@@ -1,5 +1,4 @@
-"""ctypes declarations for the structs and functions of oarlock.h, and helpers for calling them. Only the _abi* modules
-import ctypes."""
+"""ctypes declarations for the structs and functions of oarlock.h, and helpers for calling them."""
 
 from __future__ import annotations
 
@@ -13,6 +12,8 @@ from ctypes import byref as byref
 from ctypes import string_at as string_at
 from typing import Any, Optional
 
+from .._errors import AbiError, Error, Failure, error_from_failure
+from .._status import Status
 from . import _abi_admin, _abi_backup, _abi_feed, _abi_node, _abi_operate, _abi_shards, _abi_testing
 from ._abi_types import BYTES_OUT, HANDLE, HANDLE_OUT, LENGTH_OUT, TEXT_OUT, SizedStruct, struct_fields
 from ._abi_types import RECORD as RECORD
@@ -22,8 +23,6 @@ from ._abi_types import ServerOptions as ServerOptions
 from ._abi_types import checked_text as checked_text
 from ._abi_types import checked_int as checked_int
 from ._abi_types import decode_schema as decode_schema
-from ._errors import AbiError, Error, Failure, error_from_failure
-from ._status import Status
 
 ABI_MAJOR = 1
 ABI_MINOR = 11
@@ -313,7 +312,8 @@ def library_paths() -> Iterator[str]:
     if configured:
         yield configured  # An explicit path disables the search, so a typo cannot load another library.
         return
-    bundled = os.path.join(os.path.dirname(os.path.abspath(__file__)), "liboarlock.so.1")
+    package = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
+    bundled = os.path.join(package, "liboarlock.so.1")
     if os.path.exists(bundled):
         yield bundled
     yield "liboarlock.so.1"

@@ -13,13 +13,13 @@ from collections.abc import Iterator
 from types import BuiltinFunctionType, ClassMethodDescriptorType, FunctionType, MethodType
 from typing import Any, Optional
 
-from .._failures import is_application, is_ours
-from ._functions import bases_of, resolve
+from ..._failures import is_application, is_ours
+from .._functions import bases_of, resolve
+from .._refusals import Finding
+from .._source import class_definition_of, module_of
 from ._inference import Entrance, Program
 from ._logged_values import LoggedValues
-from ._refusals import Finding
 from ._search import Body, Reached, Search
-from ._source import class_definition_of, module_of
 
 _CLOCKS = ((datetime.datetime, "now"), (datetime.datetime, "utcnow"), (datetime.date, "today"))
 _VARYING = {

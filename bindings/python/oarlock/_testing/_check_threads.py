@@ -13,14 +13,14 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, NamedTuple, Optional
 
-from . import _abi
-from ._blocking import machine_threads
-from ._failures import MACHINE_FAILURES
-from ._levels import LEVEL_MAX
-from ._locks import new_future
-from ._machine import Admitter, Entry, StateMachine, Typed, Versioned, _SnapshotBuffer, announce_schema, declaration, make_machine, pull_flags
-from ._report import CheckFailed, Finding, Report
-from ._worker import as_result, format_traceback
+from .._blocking import machine_threads
+from .._failures import MACHINE_FAILURES
+from .._ffi import _abi
+from .._levels import LEVEL_MAX
+from .._locks import new_future
+from .._machine import Admitter, Entry, StateMachine, Typed, Versioned, _SnapshotBuffer, announce_schema, declaration, make_machine, pull_flags
+from .._report import CheckFailed, Finding, Report
+from .._worker import as_result, format_traceback
 
 RULE = "a state machine works on the threads of a server"
 COMMANDS = 20

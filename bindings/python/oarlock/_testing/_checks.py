@@ -9,14 +9,15 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Optional, Union
 
-from . import _abi, _abi_testing, _lifecycle
-from ._blocking import as_bytes, forbid_on_machine_thread, machine_threads
-from ._callbacks import Callbacks
+from .. import _lifecycle
+from .._blocking import as_bytes, forbid_on_machine_thread, machine_threads
+from .._callbacks import Callbacks
+from .._ffi import _abi, _abi_testing
+from .._machine import StateMachine, declaration, make_machine, pull_flags
+from .._report import CheckFailed, Report, decode_report, translate_option_names
+from .._running import running
+from .._status import Status
 from ._check_threads import Generate, check_threads
-from ._machine import StateMachine, declaration, make_machine, pull_flags
-from ._report import CheckFailed, Report, decode_report, translate_option_names
-from ._running import running
-from ._status import Status
 
 Examples = Union[Callable[[random.Random], bytes], Sequence[bytes]]
 Reopen = Callable[[Any], StateMachine]

@@ -9,8 +9,8 @@ import itertools
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
-from .._values._types import SCALARS, Field, Type
-from ._functions import bases_of
+from ..._values._types import SCALARS, Field, Type
+from .._functions import bases_of
 
 CONTAINERS_MAX = 4  # Nothing is known of a value inside more containers.
 ITEMS_MAX = 30  # So many items stand for a global container.

@@ -7,7 +7,7 @@ import struct
 from ctypes import POINTER, c_char_p, c_int32, c_int64, c_size_t, c_uint32, c_uint64, c_void_p, sizeof
 from typing import Any, ClassVar, Optional
 
-from ._errors import UsageError
+from .._errors import UsageError
 
 C_TYPES: dict[str, Any] = {
     "u32": c_uint32, "i32": c_int32, "u64": c_uint64, "i64": c_int64, "size": c_size_t, "text": c_char_p, "pointer": c_void_p,

@@ -12,14 +12,14 @@ from collections.abc import Iterator
 from types import FunctionType, MethodWrapperType, ModuleType
 from typing import Any, NamedTuple, Optional
 
-from .._values._objects import RESOURCES, attributes_of
-from .._values._state import Writer, classes_in
-from .._values._subclasses import Subclasses
-from .._values._types import ANY, SCALARS, Type, assigned_names, set_by_post_init
+from ..._values._objects import RESOURCES, attributes_of
+from ..._values._state import Writer, classes_in
+from ..._values._subclasses import Subclasses
+from ..._values._types import ANY, SCALARS, Type, assigned_names, set_by_post_init
+from .._functions import is_cached, mangled, member_of, namespace, resolve
+from .._refusals import Finding
 from ._constructors import functions_from, is_set_after_restore, mention, resets, run_after_restore
-from ._functions import is_cached, mangled, member_of, namespace, resolve
 from ._inference import Entrance, Program
-from ._refusals import Finding
 from ._search import CONSTRUCTORS, Body, Search
 
 VALUES_MAX = 10_000  # The search from one attribute ends after so many values.

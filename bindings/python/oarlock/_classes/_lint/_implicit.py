@@ -7,8 +7,8 @@ import functools
 from collections.abc import Collection, Iterator
 from typing import Any
 
-from .._values._attrs import caches_of
-from ._functions import called_name, member_of
+from ..._values._attrs import caches_of
+from .._functions import called_name, member_of
 
 # Each text has the names of special methods, without their underscores. Of "a|b", only the first that exists runs.
 _TRUTH = "bool|len"

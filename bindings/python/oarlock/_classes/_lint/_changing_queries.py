@@ -8,12 +8,12 @@ import dataclasses
 from collections.abc import Iterator
 from typing import Optional
 
-from .._table import Table
-from .._values._types import Type
+from ..._table import Table
+from ..._values._types import Type
+from .._functions import called_name, is_cached, mangled, member_of, resolve
+from .._refusals import Finding
 from ._flow import NOTHING, Fact, Facts, Flow, Frame, is_called_by, subject_of
-from ._functions import called_name, is_cached, mangled, member_of, resolve
 from ._inference import Program
-from ._refusals import Finding
 from ._search import Body, Search
 
 _CHANGING = frozenset((

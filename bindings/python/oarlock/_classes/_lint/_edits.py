@@ -6,13 +6,13 @@ import ast
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from .._values._codecs import empty_value
-from .._values._empty_fields import collecting, explain_empty, omit_warning
-from .._values._objects import attributes_of
-from .._values._types import Type
-from ._functions import bases_of, called_name, mangled
+from ..._values._codecs import empty_value
+from ..._values._empty_fields import collecting, explain_empty, omit_warning
+from ..._values._objects import attributes_of
+from ..._values._types import Type
+from .._functions import bases_of, called_name, mangled
+from .._refusals import Finding
 from ._inference import Entrance, Program
-from ._refusals import Finding
 from ._search import Search
 
 _BY_NAME = frozenset(("setattr", "__setattr__", "vars", "__dict__"))

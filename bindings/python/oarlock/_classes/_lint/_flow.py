@@ -10,7 +10,7 @@ import itertools
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple, Optional
 
-from ._functions import bases_of, called_name, functions_in, resolve, unwrap
+from .._functions import bases_of, called_name, functions_in, resolve, unwrap
 from ._inference import CONTAINERS_MAX
 from ._search import CONSTRUCTORS, Body
 

@@ -10,14 +10,14 @@ import collections
 from collections.abc import Iterator, Sequence
 from typing import Any, Optional
 
-from .._table import Table
-from .._values._objects import attributes_of
+from ..._table import Table
+from ..._values._objects import attributes_of
+from .._functions import called_name, resolve
+from .._refusals import Finding
 from ._constructors import read_after_restore
 from ._flow import NOTHING, Fact, Facts, Flow, Frame, around, is_called_by, subject_of
-from ._functions import called_name, resolve
 from ._inference import Program
 from ._logged_values import has_no_effect
-from ._refusals import Finding
 from ._search import Body, Search
 
 _SET = frozenset([Fact("set")])

@@ -9,23 +9,24 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any, Generic, Optional, Union, cast
 
-from . import _abi, _abi_admin, _abi_node, _abi_testing, _aio_client, _lifecycle
-from ._blocking import BytesLike, forbid_on_machine_thread, run_interruptibly, wait_in_intervals
-from ._calls import CallFuture
-from ._client import Client, client_flags
-from ._config import Config
-from ._consistency import Consistency
-from ._errors import Error, UsageError
-from ._kinds import Machines
-from ._locks import Mutex
-from ._machine import Machine, StateMachine, declaration, make_machine, pull_flags, worker_flags
-from ._members import Member
-from ._operate import Difference
-from ._replica import Replica
-from ._report import CheckFailed
-from ._server import Server
-from ._status import ReadFrom, Status
-from ._worker import MAIN_WORK, SNAPSHOT_WORK, Worker
+from .. import _aio_client, _lifecycle
+from .._blocking import BytesLike, forbid_on_machine_thread, run_interruptibly, wait_in_intervals
+from .._calls import CallFuture
+from .._client import Client, client_flags
+from .._config import Config
+from .._consistency import Consistency
+from .._errors import Error, UsageError
+from .._ffi import _abi, _abi_admin, _abi_node, _abi_testing
+from .._kinds import Machines
+from .._locks import Mutex
+from .._machine import Machine, StateMachine, declaration, make_machine, pull_flags, worker_flags
+from .._members import Member
+from .._operate import Difference
+from .._replica import Replica
+from .._report import CheckFailed
+from .._server import Server
+from .._status import ReadFrom, Status
+from .._worker import MAIN_WORK, SNAPSHOT_WORK, Worker
 
 log = logging.getLogger("oarlock")
 ServerOrId = Union[Server, int]

@@ -6,12 +6,12 @@ import ast
 import itertools
 from collections.abc import Iterator
 
-from .._values._types import Type
-from .._warnings import show_warning
+from ..._values._types import Type
+from ..._warnings import show_warning
+from .._functions import called_name, member_of, unwrap
+from .._refusals import Finding
 from ._constructors import mention, run_after_restore
-from ._functions import called_name, member_of, unwrap
 from ._inference import NONE, REBUILT, RECEIVED, UNKNOWN, Program
-from ._refusals import Finding
 from ._search import Body, Search, read_commands
 
 _LOOKUPS = ("get", "count", "index", "pop", "remove", "setdefault")

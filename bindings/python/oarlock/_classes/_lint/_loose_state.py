@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import dataclasses
 
-from .._values._types import LooseClasses
-from .._warnings import show_warning
+from ..._values._types import LooseClasses
+from ..._warnings import show_warning
 
 
 class LooseStateWarnings:

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import ast
 
+from .._functions import called_name
 from ._flow import is_called_by
-from ._functions import called_name
 from ._search import Body
 
 # These functions and methods change nothing.
