@@ -1,24 +1,37 @@
 package sim
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
-	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/statemachine"
+	"github.com/oarlock/oarlock/statemachine/kv"
+	"github.com/oarlock/oarlock/statemachine/smtest"
+	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
 // errorFlatteningMachine behaves like a state machine in another language: it returns the errors that it receives as
 // plain text. Its snapshots are larger than the server's write buffer, so that write errors reach it.
 type errorFlatteningMachine struct {
-	hashedCounters
+	hashedMachine
 	world *failingDiskWorld
 }
+
+// hashedMachine hides all optional interfaces of a state machine, except Hasher.
+type hashedMachine interface {
+	statemachine.StateMachine
+	statemachine.Hasher
+}
+
+// snapshotPadding follows the state in each snapshot of an errorFlatteningMachine.
+var snapshotPadding = bytes.Repeat([]byte("\n"), 100_000)
 
 // failingDiskWorld is a world whose disks fail while a state machine reads a snapshot.
 type failingDiskWorld struct {
@@ -36,19 +49,19 @@ func (m errorFlatteningMachine) Restore(r io.Reader) error {
 			}
 		}
 	}
-	from := &recordingReader{r: r}
-	err := m.hashedCounters.Restore(from)
-	if from.err != nil {
+	padded, err := io.ReadAll(r)
+	if err != nil {
 		m.world.failedReads++
 		if m.world.ignoresReadError {
 			return nil
 		}
+		return flattenError(err)
 	}
-	return flattenError(err)
+	return m.hashedMachine.Restore(bytes.NewReader(bytes.TrimSuffix(padded, snapshotPadding)))
 }
 
 func (m errorFlatteningMachine) Snapshot() (statemachine.Snapshot, error) {
-	s, err := m.hashedCounters.Snapshot()
+	s, err := m.hashedMachine.Snapshot()
 	return errorFlatteningSnapshot{s, m.world}, err
 }
 
@@ -60,7 +73,7 @@ type errorFlatteningSnapshot struct {
 func (s errorFlatteningSnapshot) WriteTo(w io.Writer) (int64, error) {
 	to := &recordingWriter{w: w}
 	n, err := s.Snapshot.WriteTo(to)
-	padding, padErr := io.WriteString(to, strings.Repeat("\n", 100_000))
+	padding, padErr := to.Write(snapshotPadding)
 	if to.err != nil {
 		s.world.failedWrites++
 	}
@@ -76,9 +89,11 @@ func flattenError(err error) error {
 
 // runSeed runs the cluster of one seed with failing disks.
 func (t *failingDiskWorld) runSeed(seed uint64) *Failure {
-	c := &machineChecker{options: counterOptions(), programs: []program{plainProgram}}
-	c.factory = func() statemachine.StateMachine { return errorFlatteningMachine{hashedCounters{newCounters("")}, t} }
-	c.command, c.query = c.options.Generators()
+	c := NewChecker(func() statemachine.StateMachine { return errorFlatteningMachine{kv.New(), t} }, smtest.Options{
+		Examples:      [][]byte{kv.Put([]byte("a"), []byte("1")), kv.Append([]byte("b"), []byte("2")), kv.Delete([]byte("a"))},
+		QueryExamples: [][]byte{kv.Get([]byte("a")), kv.Get([]byte("b"))},
+	}, 0)
+	c.programs = []program{plainProgram}
 	p := c.buildPlan(seed)
 	t.world = newWorld(p)
 	t.schedulePlan()
@@ -108,4 +123,12 @@ func TestRestoreThatIgnoresAReadErrorIsReported(t *testing.T) {
 	require.NotNil(t, failure)
 	require.Equal(t, checkUserSnapshot.name, failure.Name)
 	require.Contains(t, failure.Text, "returned no error although its reader failed (")
+}
+
+func TestTimeoutDistinguishesASlowClusterFromABlockedCall(t *testing.T) {
+	w := new(callWatchdog)
+	w.recordCall("Apply")
+	require.Equal(t, parts.PromiseInTime, w.timeoutFinding(time.Hour).Check)
+	w.since = time.Now().Add(-time.Hour)
+	require.Equal(t, parts.PromiseReturns, w.timeoutFinding(time.Hour).Check)
 }

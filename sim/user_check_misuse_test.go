@@ -58,11 +58,3 @@ func TestGoexitInAMachineIsReportedWithoutWaitingForTheTimeout(t *testing.T) {
 	require.Contains(t, report.Findings[0].Text, "did not return, and its goroutine was ended")
 	require.Contains(t, report.Findings[0].Text, "Apply: the command at index")
 }
-
-func TestTimeoutDistinguishesASlowClusterFromABlockedCall(t *testing.T) {
-	w := new(callWatchdog)
-	w.recordCall("Apply")
-	require.Equal(t, parts.PromiseInTime, w.timeoutFinding(time.Hour).Check)
-	w.since = time.Now().Add(-time.Hour)
-	require.Equal(t, parts.PromiseReturns, w.timeoutFinding(time.Hour).Check)
-}
