@@ -122,7 +122,7 @@ FRESH = $(if $(filter 0% -%,$(RUNS)),$(error RUNS must be a positive number))-co
 SIM   = $(FRESH) -run TestNoSeedBreaksARule -sim.runs=$(or $(RUNS),1000) -sim.from=$(FROM)
 
 sim: tools
-	$(TESTED_GO) test ./sim $(SIM) $(SEED:%=-sim.seed=%)
+	$(TESTED_GO) test ./sim/internal/engine $(SIM) $(SEED:%=-sim.seed=%)
 	$(if $(SEED),,$(TESTED_GO) test ./sim/internal/shardsim $(SIM))
 
 torture: RUNS ?= 2000

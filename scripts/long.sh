@@ -37,7 +37,7 @@ releases() {
 
 round() {
 	case $RUN in
-	sim) simulate ./sim 500 10000 ;;
+	sim) simulate ./sim/internal/engine 500 10000 ;;
 	shards) simulate ./sim/internal/shardsim 100 1000 ;;
 	torture)
 		check ./persistentlog/pebblelog ./persistentlog/seglog -run TestRandomFaultsCauseNoSilentDataLoss -v -tortures=200 -seed="$seed" &&

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/oarlock/oarlock/sim/internal/engine"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/smtest"
 	"github.com/oarlock/oarlock/statemachine/smtest/parts"
@@ -151,7 +152,7 @@ func CheckClusters(factory func() statemachine.StateMachine, options smtest.Opti
 		return nil, errors.New("sim: factory is nil: pass a function that returns a new machine")
 	}
 	clusters = clusters.withDefaults()
-	checker, report := NewChecker(factory, options, clusters.ShrinkRuns), new(MachineReport)
+	checker, report := engine.NewChecker(factory, options, clusters.ShrinkRuns), new(MachineReport)
 	probe := checker.Probe()
 	if probe.Finding != nil {
 		report.Findings = append(report.Findings, *probe.Finding)
@@ -183,7 +184,7 @@ func CheckClusters(factory func() statemachine.StateMachine, options smtest.Opti
 }
 
 // addCluster adds the totals and the finding of the cluster that seed has generated.
-func (r *MachineReport) addCluster(seed uint64, c *ClusterResult) {
+func (r *MachineReport) addCluster(seed uint64, c *engine.ClusterResult) {
 	if c.Finished {
 		r.Runs++
 	}

@@ -20,7 +20,7 @@ type bug struct {
 
 // The simulators, as directories below the module's root.
 const (
-	groupsSimulator = "sim"
+	groupsSimulator = "sim/internal/engine"
 	shardsSimulator = "sim/internal/shardsim"
 )
 

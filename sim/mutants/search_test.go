@@ -117,7 +117,7 @@ func TestRelatedBugTriesAFindingSeedFirst(t *testing.T) {
 func TestSeedThatFailsWithoutTheBugFindsNothing(t *testing.T) {
 	file := newSeedsFile(t, "a 3\n")
 	f := fakeSimulator{outcomes: map[string]func(uint64) error{"": brokenAt(3), "a": brokenAt(3, 4)}}
-	require.ErrorContains(t, f.search(t, file, 1, "a"), "without a bug, seed 3 of sim fails")
+	require.ErrorContains(t, f.search(t, file, 1, "a"), "without a bug, seed 3 of sim/internal/engine fails")
 	require.Equal(t, "a 4\n", contentOf(t, file))
 }
 

@@ -26,7 +26,7 @@ var (
 		"logtest": "persistentlog/logtest/logtest.go", "transporttest": "transport/transporttest/transporttest.go",
 		"smtest": "statemachine/smtest/smtest.go",
 	}
-	simFiles = map[string]string{"rule": "sim/checks.go", "situation": "sim/coverage.go", "fault": "sim/fault.go"}
+	simFiles = map[string]string{"rule": "sim/internal/engine/checks.go", "situation": "sim/internal/engine/coverage.go", "fault": "sim/internal/engine/fault.go"}
 )
 
 // testNames returns all tests, in the form "raft.TestX". Each test appears with its package's full path, and with the
@@ -171,7 +171,7 @@ func TestTestingRuleFindsMissingTests(t *testing.T) {
 	tests := map[string]bool{"raft.TestA": true}
 	read := func(name string) string {
 		return map[string]string{
-			"raft/testdata/stories/one.txt": "> servers 3", "sim/checks.go": `&check{7, "x"`, "sim/coverage.go": `sawX: "a log was cut"`,
+			"raft/testdata/stories/one.txt": "> servers 3", "sim/internal/engine/checks.go": `&check{7, "x"`, "sim/internal/engine/coverage.go": `sawX: "a log was cut"`,
 			"persistentlog/logtest/logtest.go": `{"Bytes", f}`, "bindings/c/tests/a.c": "int main", "bindings/python/tests/b.py": "def test_c():",
 		}[name]
 	}

@@ -59,16 +59,20 @@ var renamed = strings.NewReplacer(
 	"server/replicacore.", "server.",
 	"logtest.Story ", "logtest.Case ",
 	"logtest.Toll ", "logtest.TortureStats ",
-	"sim.Ambush ", "sim.StageFault ",
-	"sim.Order ", "sim.AdminRequest ",
-	"sim.OrderKind ", "sim.AdminKind ",
 )
 
 // removedField is an option that no longer exists. Decoders skip it.
 const removedField = "ManualFinalize"
 
 // removedTypes were in no user page, and no application has stored them.
-var removedTypes = []string{"oarlock/config.Upgrade", "oarlock/client.Actions", "oarlock/client.Done", "oarlock/server.Bound"}
+var removedTypes = []string{
+	"oarlock/config.Upgrade", "oarlock/client.Actions", "oarlock/client.Done", "oarlock/server.Bound",
+	"oarlock/sim.AdminKind", "oarlock/sim.AdminRequest", "oarlock/sim.Ambush", "oarlock/sim.Call",
+	"oarlock/sim.CallKind", "oarlock/sim.ClientPlan", "oarlock/sim.Coverage", "oarlock/sim.Failure",
+	"oarlock/sim.Fault", "oarlock/sim.FaultKind", "oarlock/sim.Many", "oarlock/sim.Order",
+	"oarlock/sim.OrderKind", "oarlock/sim.Plan", "oarlock/sim.Result", "oarlock/sim.RunOptions",
+	"oarlock/sim.Shape", "oarlock/sim.StageFault", "oarlock/sim.Totals",
+}
 
 // sample is a value whose exported fields are all set, at every depth. Each field's value depends only on the path to
 // the field, so all versions choose the same value for the fields that they share.

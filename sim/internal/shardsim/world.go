@@ -6,7 +6,7 @@
 // state that settle.go describes. Some runs end with a scenario from scenario.go.
 //
 // The goroutines of packages server and shardhost are not simulated: host.go, replica.go and steps.go take their place.
-// Package sim tests a fixed number of groups against many more faults.
+// Package engine tests a fixed number of groups against many more faults.
 package shardsim
 
 import (

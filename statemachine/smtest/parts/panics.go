@@ -34,7 +34,7 @@ func PanicEffect(call, stop string) string {
 const (
 	modulePrefix = "github.com/oarlock/oarlock/"
 	smtestPrefix = modulePrefix + "statemachine/smtest."
-	simPrefix    = modulePrefix + "sim."
+	enginePrefix = modulePrefix + "sim/internal/engine."
 )
 
 // panicLocation returns the file and line of the current panic. It prefers the innermost frame outside the runtime, the
@@ -50,11 +50,11 @@ func panicLocation() string {
 			begun, place = true, ""
 			standard, _ = strings.CutSuffix(f.File, "runtime/panic.go")
 		case !begun || strings.HasPrefix(f.Function, "runtime."):
-		case strings.HasPrefix(f.Function, smtestPrefix) || strings.HasPrefix(f.Function, simPrefix):
+		case strings.HasPrefix(f.Function, smtestPrefix) || strings.HasPrefix(f.Function, enginePrefix):
 			if place != "" {
 				return place
 			}
-			place = formatFrame(f) // The panic is in smtest or sim itself, such as in a machine of their tests.
+			place = formatFrame(f) // The panic is in smtest or the simulator itself, such as in a machine of their tests.
 		case standard != "" && strings.HasPrefix(f.File, standard):
 			if place == "" {
 				place = formatFrame(f)
