@@ -249,24 +249,7 @@ var situationNames = [situationCount]string{
 	sawQuarantine:        "a server was quarantined",
 }
 
-// Coverage counts how often each situation occurred. A situation is an event that the simulator should exercise, such
-// as "a snapshot was installed". Coverage holds only the first 99 situations; Totals.Report prints all of them.
-type Coverage [99]int
-
-// Add adds the counts of another run.
-func (c *Coverage) Add(o *Coverage) {
-	for k := range c {
-		c[k] += o[k]
-	}
-}
-
-// Each calls f with each situation, in a fixed order.
-func (c *Coverage) Each(f func(name string, count int)) {
-	for k, n := range c {
-		f(situationNames[k], n)
-	}
-}
-
+// countSituation counts an event that the simulator should exercise, such as "a snapshot was installed".
 func (w *world) countSituation(s situation) { w.counts.situations[s]++ }
 
 // eventCounts counts the faults and situations of one or more runs, by kind.
@@ -282,12 +265,4 @@ func (t *eventCounts) add(o *eventCounts) {
 	for k, n := range o.situations {
 		t.situations[k] += n
 	}
-}
-
-// exportedCounts returns the counts that fit into the exported arrays. The array lengths are part of the public API, so
-// they cannot grow when a kind is added.
-func (t *eventCounts) exportedCounts() (byKind [43]int, coverage Coverage) {
-	copy(byKind[:], t.faults[:])
-	copy(coverage[:], t.situations[:])
-	return byKind, coverage
 }

@@ -32,10 +32,6 @@ type Result struct {
 	Answered int
 	Changes  int
 	Faults   int
-	// ByKind counts the injected faults by FaultKind, and Coverage counts the situations that occurred. They hold only
-	// the first 43 kinds and the first 99 situations; Totals.Report prints all of them.
-	ByKind   [43]int
-	Coverage Coverage
 
 	counts     eventCounts
 	userOracle *userOracle
@@ -114,7 +110,6 @@ func (w *world) result() *Result {
 		Failure: w.failure, Digest: w.digest, Virtual: w.now - startTime, Steps: w.steps, Calls: len(w.oracle.ops), Faults: w.faults,
 		counts: w.counts, userOracle: w.userOracle,
 	}
-	r.ByKind, r.Coverage = r.counts.exportedCounts()
 	for _, k := range w.oracle.ops {
 		if k.ended && k.err == nil {
 			r.Answered++

@@ -19,10 +19,6 @@ type Totals struct {
 	Virtual  time.Duration
 	Real     time.Duration // real time spent in runs, summed over all workers
 	Elapsed  time.Duration
-	// ByKind and Coverage are the sums of Result.ByKind and Result.Coverage over all runs. They omit some fault kinds
-	// and situations; Report prints all of them.
-	ByKind   [43]int
-	Coverage Coverage
 	// Failures are the seeds of the runs that broke a rule, in the order in which they were found.
 	Failures []uint64
 
@@ -87,7 +83,6 @@ func (t *Totals) add(seed uint64, r *Result, took time.Duration) {
 	t.Virtual += r.Virtual
 	t.Real += took
 	t.counts.add(&r.counts)
-	t.ByKind, t.Coverage = t.counts.exportedCounts()
 	if r.Failure != nil {
 		t.Failures = append(t.Failures, seed)
 	}
