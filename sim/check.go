@@ -6,10 +6,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/machinetest"
 	"github.com/oarlock/oarlock/sim/internal/engine"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/smtest"
-	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
 // Clusters sets how many simulated clusters run a state machine. The zero value suits most tests.
@@ -178,7 +178,7 @@ func CheckClusters(factory func() statemachine.StateMachine, options smtest.Opti
 		}
 	}
 	if report.Queries > 0 && failedQueries >= report.Queries {
-		report.addUnchecked(parts.Unanswered(lastQueryError))
+		report.addUnchecked(machinetest.Unanswered(lastQueryError))
 	}
 	return report, nil
 }

@@ -8,9 +8,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/machinetest"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/smtest"
-	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
 func TestBrokenFactoriesAndGeneratorsAreReported(t *testing.T) {
@@ -35,7 +35,7 @@ func TestBrokenFactoriesAndGeneratorsAreReported(t *testing.T) {
 			report, err := check(factory, counterOptions(), Clusters{Runs: 1})
 			require.NoError(t, err)
 			require.Len(t, report.Findings, 1)
-			require.Equal(t, parts.PromiseFactory, report.Findings[0].Check)
+			require.Equal(t, machinetest.PromiseFactory, report.Findings[0].Check)
 			require.Contains(t, report.Findings[0].Text, says)
 		}
 	}

@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/machinetest"
 	"github.com/oarlock/oarlock/statemachine"
-	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
 // groupRules are the active version and schema of a group.
@@ -23,8 +23,8 @@ var firstActivation = statemachine.Entry{Index: 2, Term: 1}
 func (m *subject) declaredRules() (empty, own groupRules, err error) {
 	m.suite.recordCall("Versions or Schema")
 	err = catchPanic("Versions or Schema", func() {
-		empty.version, own.version, m.versioned = parts.Versions(m.machine)
-		empty.schema.Legacy, own.schema.Items = true, parts.Schema(m.machine)
+		empty.version, own.version, m.versioned = machinetest.Versions(m.machine)
+		empty.schema.Legacy, own.schema.Items = true, machinetest.Schema(m.machine)
 		m.typed, own.schema.Level = own.schema.Items != nil, apply.ProgramOf(m.machine).LevelMax
 	})
 	if err == nil && (empty.version == 0 || empty.version > own.version) {
@@ -150,7 +150,7 @@ func (m *subject) problems() (problems []string, err error) {
 
 // admits reports whether a leader with this state machine would append the command.
 func (m *subject) admits(st step) (bool, error) {
-	admit := parts.Admitter(m.machine)
+	admit := machinetest.Admitter(m.machine)
 	if admit == nil {
 		return true, nil
 	}
@@ -182,7 +182,7 @@ func (s *suite) checkAdmission() error {
 		return err
 	}
 	defer m.close()
-	if parts.Admitter(m.machine) == nil {
+	if machinetest.Admitter(m.machine) == nil {
 		return nil
 	}
 	for i, st := range s.script {

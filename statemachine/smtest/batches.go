@@ -5,8 +5,8 @@ import (
 	"math/rand/v2"
 
 	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/machinetest"
 	"github.com/oarlock/oarlock/statemachine"
-	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
 // checkBatch executes the script in batches of many sizes. A batch always ends where the reference run had a clock
@@ -125,7 +125,7 @@ func (m *subject) newBatchArgs(batch []step) ([]statemachine.Entry, [][]byte) {
 func (m *subject) checkBatchResults(what string, batch []step, entries []statemachine.Entry, results [][]byte, want *recording) error {
 	for i, st := range batch {
 		if w := want.results[st.number]; string(results[i]) != string(w) {
-			return st.wrapError(fmt.Errorf("%s: the result of %s is %s, but outside a batch it was %s", what, st, parts.Shown(results[i]), parts.Shown(w)))
+			return st.wrapError(fmt.Errorf("%s: the result of %s is %s, but outside a batch it was %s", what, st, machinetest.Shown(results[i]), machinetest.Shown(w)))
 		}
 		if string(entries[i].Command) != string(st.entry.Command) {
 			return st.wrapError(withRule(ruleByteOwnership, fmt.Errorf("%s changed the bytes of %s; they are shared with the log and must not be modified", what, st)))

@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 
 	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/machinetest"
 	"github.com/oarlock/oarlock/statemachine"
-	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
 // checkReferenceRun runs the script once and records the outcome, with which all other runs are compared. It then runs
@@ -200,7 +200,7 @@ func (s *suite) queryAfter(half int) error {
 		return err
 	}
 	for _, q := range s.queries {
-		s.recordCall("Query of " + parts.Shown(q))
+		s.recordCall("Query of " + machinetest.Shown(q))
 		a, aFailed, err := one.query(q)
 		if err != nil {
 			return err
@@ -210,13 +210,13 @@ func (s *suite) queryAfter(half int) error {
 			return err
 		}
 		if aFailed != bFailed || string(a) != string(b) {
-			return fmt.Errorf("two machines in the same state answer the query %s differently: %s (error: %t) and %s (error: %t)", parts.Shown(q), parts.Shown(a), aFailed, parts.Shown(b), bFailed)
+			return fmt.Errorf("two machines in the same state answer the query %s differently: %s (error: %t) and %s (error: %t)", machinetest.Shown(q), machinetest.Shown(a), aFailed, machinetest.Shown(b), bFailed)
 		}
 		after, err := one.captureState()
 		if err != nil {
 			return err
 		}
-		if err := before.compare(after, "the query %s changed the state", parts.Shown(q)); err != nil {
+		if err := before.compare(after, "the query %s changed the state", machinetest.Shown(q)); err != nil {
 			return err
 		}
 	}
@@ -369,7 +369,7 @@ func (s *suite) checkConcurrentQuery() error {
 			return err
 		}
 		if aFailed != bFailed || string(a) != string(b) {
-			return fmt.Errorf("after concurrent queries, the query %s returns %s; without them, it returns %s", parts.Shown(q), parts.Shown(a), parts.Shown(b))
+			return fmt.Errorf("after concurrent queries, the query %s returns %s; without them, it returns %s", machinetest.Shown(q), machinetest.Shown(a), machinetest.Shown(b))
 		}
 	}
 	return nil
@@ -400,5 +400,5 @@ func (a *queryStats) uncheckedNote() string {
 	if a.total == 0 || a.succeeded > 0 {
 		return ""
 	}
-	return parts.Unanswered(a.lastErr)
+	return machinetest.Unanswered(a.lastErr)
 }

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/machinetest"
 	"github.com/oarlock/oarlock/statemachine"
-	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
 // Limits on the damaged commands that are appended to a script. The script itself damages one command in ten at random,
@@ -183,7 +183,7 @@ func (s *suite) restoreAndRepeat(m *subject, st step) error {
 		}
 	}
 	if !bytes.Equal(results[0], results[1]) {
-		return st.divergenceError(fmt.Errorf("its result is %s, but in a run without the restore it is %s", parts.Shown(results[1]), parts.Shown(results[0])), states[0], states[1])
+		return st.divergenceError(fmt.Errorf("its result is %s, but in a run without the restore it is %s", machinetest.Shown(results[1]), machinetest.Shown(results[0])), states[0], states[1])
 	}
 	return states[0].compare(states[1], "restoring the snapshot leads to a different state")
 }

@@ -9,9 +9,9 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/internal/bubble"
+	"github.com/oarlock/oarlock/internal/machinetest"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/smtest"
-	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
 func TestBrokenFactoriesAndGeneratorsAreReported(t *testing.T) {
@@ -31,7 +31,7 @@ func TestBrokenFactoriesAndGeneratorsAreReported(t *testing.T) {
 		report, err := smtest.Check(factory, smtest.Options{})
 		require.NoError(t, err)
 		require.Len(t, report.Findings, 1)
-		require.Equal(t, parts.PromiseFactory, report.Findings[0].Check)
+		require.Equal(t, machinetest.PromiseFactory, report.Findings[0].Check)
 		require.Contains(t, report.Findings[0].Text, says)
 		require.Empty(t, report.Findings[0].Script, "commands have nothing to do with it")
 	}
@@ -69,7 +69,7 @@ func TestGoexitInAMachineIsReportedWithoutWaitingForTheTimeout(t *testing.T) {
 			smtest.Options{Command: ledgerCommand, Timeout: 24 * time.Hour})
 		require.NoError(t, err)
 		require.Len(t, report.Findings, 1)
-		require.Equal(t, parts.PromiseReturns, report.Findings[0].Check)
+		require.Equal(t, machinetest.PromiseReturns, report.Findings[0].Check)
 		require.Regexp(t, "^"+method+".* did not return, because its goroutine was ended", report.Findings[0].Text)
 	}
 }
@@ -88,7 +88,7 @@ func TestSlowMachineIsNotReportedAsStuck(t *testing.T) {
 		report, err := smtest.Check(func() statemachine.StateMachine { return slowLedger{newLedger("")} }, smtest.Options{Command: ledgerCommand})
 		require.NoError(t, err)
 		require.Len(t, report.Findings, 1)
-		require.Equal(t, parts.PromiseInTime, report.Findings[0].Check)
+		require.Equal(t, machinetest.PromiseInTime, report.Findings[0].Check)
 		require.Contains(t, report.Findings[0].Text, "the check took longer than Options.Timeout (1m0s), although no call is stuck: the check made ")
 		require.Contains(t, report.Findings[0].Text, "8 calls of Apply took most of the time (7s on average); raise Timeout or lower Commands")
 	})

@@ -6,10 +6,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/machinetest"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/smtest"
-	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
 // refusingLedger refuses a snapshot whenever refuse returns true.
@@ -62,7 +62,7 @@ func TestMachineThatKeepsRefusingSnapshotsIsReported(t *testing.T) {
 		} {
 			report := checkRefusingLedger(t, withHash, refuse)
 			require.NotEmpty(t, report.Findings, what)
-			require.Equal(t, parts.PromiseSnapshot, report.Findings[0].Check, what)
+			require.Equal(t, machinetest.PromiseSnapshot, report.Findings[0].Check, what)
 			require.Contains(t, report.Findings[0].Text, "Snapshot returned an error on every attempt: later")
 			require.LessOrEqual(t, len(report.Findings[0].Script), 4, "%s", &report.Findings[0])
 		}
@@ -73,9 +73,9 @@ func TestFindingsNameTheBrokenRule(t *testing.T) {
 	for fault, check := range map[string]string{
 		"changes the command":           "bytes are borrowed and given away as documented",
 		"is still due":                  "Expire clears every timer that is due",
-		"WriteTo miscounts":             parts.PromiseSnapshot,
-		"Query panics":                  parts.PromiseReturns,
-		"Restore panics":                parts.PromiseReturns,
+		"WriteTo miscounts":             machinetest.PromiseSnapshot,
+		"Query panics":                  machinetest.PromiseReturns,
+		"Restore panics":                machinetest.PromiseReturns,
 		"panics on a malformed command": "every command is executed",
 	} {
 		report := runReport(t, fault)

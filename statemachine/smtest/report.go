@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/oarlock/oarlock/internal/machinetest"
 	"github.com/oarlock/oarlock/statemachine"
-	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
 // Report is the result of Check. It can be encoded as JSON.
@@ -70,13 +70,13 @@ type Command struct {
 func NewCommand(number int, e statemachine.Entry) Command {
 	return Command{
 		Number: number, Index: e.Index, Term: e.Term, Time: e.Time, Bytes: append([]byte{}, e.Command...),
-		Hex: fmt.Sprintf("%x", e.Command), Text: parts.Printable(e.Command),
+		Hex: fmt.Sprintf("%x", e.Command), Text: machinetest.Printable(e.Command),
 	}
 }
 
 // String formats the command on one line.
 func (c Command) String() string {
-	text := fmt.Sprintf("command %d (index %d, time %d): %s", c.Number, c.Index, c.Time, parts.Shown(c.Bytes))
+	text := fmt.Sprintf("command %d (index %d, time %d): %s", c.Number, c.Index, c.Time, machinetest.Shown(c.Bytes))
 	if c.Damage != "" {
 		text += ", " + c.Damage
 	}
@@ -168,7 +168,7 @@ func (s *suite) buildFinding(c check, err error) Finding {
 	case errors.As(err, &between):
 		f.Hashes = between.hashes
 	}
-	if !c.needsWholeScript && !isUnfinished(err) && f.Check != parts.PromiseFactory {
+	if !c.needsWholeScript && !isUnfinished(err) && f.Check != machinetest.PromiseFactory {
 		for _, st := range s.script {
 			f.Script = append(f.Script, st.command())
 		}

@@ -10,9 +10,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/machinetest"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/smtest"
-	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
 func check(t *testing.T, kind, fault string, o smtest.Options) *smtest.Report {
@@ -182,7 +182,7 @@ func TestBytesAreShownAsTextIfMostOfThemAreText(t *testing.T) {
 		`"` + long[:118] + `ä" … (129 bytes)`:               long[:118] + "ä" + long[:9],
 		"00" + strings.Repeat(" 00", 47) + " … (200 bytes)": string(make([]byte, 200)),
 	} {
-		require.Equal(t, says, parts.Shown([]byte(b)))
+		require.Equal(t, says, machinetest.Shown([]byte(b)))
 	}
 }
 

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/oarlock/oarlock/statemachine/smtest/parts"
+	"github.com/oarlock/oarlock/internal/machinetest"
 )
 
 // Names of the rules whose violation more than one check can detect. Errors carry the rule's name, so that a finding
@@ -17,7 +17,7 @@ const (
 	ruleExpireClears  = "Expire clears every timer that is due"
 	ruleResultBound   = "no result is longer than ResultBytesMax"
 	ruleAtomicStorage = "storage keeps index, records and state together"
-	ruleActivation    = parts.PromiseActivation
+	ruleActivation    = machinetest.PromiseActivation
 )
 
 // ruleError attaches the name of a broken rule to an error, without changing the error's text.
@@ -57,7 +57,7 @@ func (c check) brokenRule(err error) string {
 var errSnapshotRefused = errors.New("Snapshot returned an error")
 
 func snapshotRefusedError(err error) error {
-	return withRule(parts.PromiseSnapshot, fmt.Errorf("%w on every attempt: %w", errSnapshotRefused, err))
+	return withRule(machinetest.PromiseSnapshot, fmt.Errorf("%w on every attempt: %w", errSnapshotRefused, err))
 }
 
 // refusedSnapshotsMax is the number of snapshots in a row that may be refused before the suite stops retrying each one.
@@ -73,12 +73,12 @@ func isSnapshotRefused(err error) bool { return errors.Is(err, errSnapshotRefuse
 func catchPanic(what string, call func()) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
-			text := parts.PanicText(p)
+			text := machinetest.PanicText(p)
 			if what == "" {
 				err = &panicError{text}
 				return
 			}
-			err = withRule(ruleBrokenByPanic(what), &panicError{fmt.Sprintf("%s panicked, which would %s: %s", what, parts.PanicEffect(what, "stop every replica"), text)})
+			err = withRule(ruleBrokenByPanic(what), &panicError{fmt.Sprintf("%s panicked, which would %s: %s", what, machinetest.PanicEffect(what, "stop every replica"), text)})
 		}
 	}()
 	call()
@@ -92,7 +92,7 @@ func ruleBrokenByPanic(what string) string {
 			return ruleExecutesAll
 		}
 	}
-	return parts.PromiseReturns
+	return machinetest.PromiseReturns
 }
 
 // panicError is the error for a recovered panic.

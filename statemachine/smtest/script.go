@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"math/rand/v2"
 
+	"github.com/oarlock/oarlock/internal/machinetest"
 	"github.com/oarlock/oarlock/statemachine"
-	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
 // step is one command of the script.
@@ -18,7 +18,7 @@ type step struct {
 }
 
 func (s step) String() string {
-	text := fmt.Sprintf("command %d (index %d, time %d, %s", s.number, s.entry.Index, s.entry.Time, parts.Shown(s.entry.Command))
+	text := fmt.Sprintf("command %d (index %d, time %d, %s", s.number, s.entry.Index, s.entry.Time, machinetest.Shown(s.entry.Command))
 	if s.damage != "" {
 		text += ", " + s.damage
 	}
@@ -48,7 +48,7 @@ func newScript(o Options) []step {
 		steps[i] = step{number: i, entry: entry}
 		if r.IntN(10) == 0 {
 			steps[i].original = entry.Command
-			steps[i].entry.Command, steps[i].damage = parts.Damage(r, entry.Command)
+			steps[i].entry.Command, steps[i].damage = machinetest.Damage(r, entry.Command)
 		}
 	}
 	return steps
@@ -60,17 +60,17 @@ func (o Options) Generators() (command, query func(r *rand.Rand) []byte) { retur
 func (o Options) command(r *rand.Rand) []byte {
 	switch {
 	case o.Command != nil:
-		return parts.Generate("Command", o.Command, r)
+		return machinetest.Generate("Command", o.Command, r)
 	case len(o.Examples) > 0:
 		return mixExamples(r, o.Examples)
 	}
-	return parts.RandomBytes(r, 33)
+	return machinetest.RandomBytes(r, 33)
 }
 
 func (o Options) query(r *rand.Rand) []byte {
 	switch {
 	case o.Query != nil:
-		return parts.Generate("Query", o.Query, r)
+		return machinetest.Generate("Query", o.Query, r)
 	case len(o.QueryExamples) > 0:
 		return mixExamples(r, o.QueryExamples)
 	}
@@ -99,7 +99,7 @@ func newQueries(o Options, n int) (queries, intact [][]byte) {
 	for i := range queries {
 		queries[i] = bytes.Clone(o.query(r))
 		if r.IntN(8) == 0 {
-			queries[i], _ = parts.Damage(r, queries[i])
+			queries[i], _ = machinetest.Damage(r, queries[i])
 		} else {
 			intact = append(intact, queries[i])
 		}

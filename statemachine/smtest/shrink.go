@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/oarlock/oarlock/statemachine/smtest/parts"
+	"github.com/oarlock/oarlock/internal/machinetest"
 )
 
 // shrinkRunsMax is the maximum number of reruns of a failed check in the search for a shorter script.
@@ -61,7 +61,7 @@ func (p failurePoint) afterRemoving(from, to int) failurePoint {
 
 // shrink searches for the shortest script that still fails the check, and returns its finding.
 func (s *suite) shrink(c check, err error) Finding {
-	if c.needsWholeScript || isUnfinished(err) || c.brokenRule(err) == parts.PromiseFactory || errors.Is(err, errOnlyConcurrent) {
+	if c.needsWholeScript || isUnfinished(err) || c.brokenRule(err) == machinetest.PromiseFactory || errors.Is(err, errOnlyConcurrent) {
 		return s.buildFinding(c, err)
 	}
 	k := &shrinker{suite: s, check: c, runsLeft: shrinkRunsMax, deadline: time.Now().Add(s.options.Timeout / 4), err: err}

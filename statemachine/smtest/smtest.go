@@ -22,8 +22,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/machinetest"
 	"github.com/oarlock/oarlock/statemachine"
-	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
 // T receives the results of Run. *testing.T implements it.
@@ -142,7 +142,7 @@ var checks = []check{
 	{"storage keeps index, records and state together", false, (*suite).checkDurable, false},
 	{"RestoreDurable is one transaction", false, (*suite).checkRestoreDurable, false},
 	{"Admit changes nothing", false, (*suite).checkAdmission, false},
-	{parts.PromiseUpgrade, false, (*suite).checkUpgrade, false},
+	{machinetest.PromiseUpgrade, false, (*suite).checkUpgrade, false},
 }
 
 // Run checks the state machines created by factory and reports each rule violation through t.Errorf. Every call to
@@ -175,7 +175,7 @@ func Check(factory func() statemachine.StateMachine, options Options) (*Report, 
 	options = options.withDefaults()
 	report := &Report{Commands: options.Commands}
 	s := &suite{factory: factory, options: options, watchdog: new(callWatchdog)}
-	err := parts.Generated(func() {
+	err := machinetest.Generated(func() {
 		s.script = newScript(options)
 		s.damagedSteps = newDamagedSteps(s.script)
 		s.queries, s.intactQueries = newQueries(options, queriesMax)

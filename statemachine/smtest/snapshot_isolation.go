@@ -7,7 +7,7 @@ import (
 	"io"
 	"runtime"
 
-	"github.com/oarlock/oarlock/statemachine/smtest/parts"
+	"github.com/oarlock/oarlock/internal/machinetest"
 )
 
 // checkSnapshotIsolation writes a captured snapshot after the state machine has executed more commands. It first writes
@@ -81,7 +81,7 @@ func (m *subject) playWithoutSnapshots(steps []step) (state, error) {
 			return state{}, st.wrapError(err)
 		}
 		if want := m.suite.reference.results[st.number]; !bytes.Equal(want, result) {
-			return state{}, st.wrapError(fmt.Errorf("%s returns %s, but in a run without the snapshot it returns %s", st, parts.Shown(result), parts.Shown(want)))
+			return state{}, st.wrapError(fmt.Errorf("%s returns %s, but in a run without the snapshot it returns %s", st, machinetest.Shown(result), machinetest.Shown(want)))
 		}
 	}
 	return m.captureState()

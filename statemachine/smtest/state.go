@@ -7,8 +7,8 @@ import (
 	"slices"
 
 	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/machinetest"
 	"github.com/oarlock/oarlock/statemachine"
-	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
 // state holds the values on which two state machines must agree. That is the next timer, and one of the following:
@@ -68,7 +68,7 @@ func (m *subject) queryAnswers() ([]string, error) {
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, fmt.Sprintf("%s (error: %t) to the query %s", parts.Shown(result), failed, parts.Shown(q)))
+		all = append(all, fmt.Sprintf("%s (error: %t) to the query %s", machinetest.Shown(result), failed, machinetest.Shown(q)))
 	}
 	return all, nil
 }
@@ -149,7 +149,7 @@ func (s state) describeDifference(o state) string {
 	case s.hasSnapshotHash && o.hasSnapshotHash && s.snapshotHash != o.snapshotHash:
 		return fmt.Sprintf("snapshots with hashes %016x and %016x"+adviceSnapshotsVary, s.snapshotHash, o.snapshotHash)
 	case !bytes.Equal(s.snapshot, o.snapshot):
-		return parts.Difference(s.snapshot, o.snapshot) + adviceSnapshotsVary
+		return machinetest.Difference(s.snapshot, o.snapshot) + adviceSnapshotsVary
 	case !slices.Equal(s.answers, o.answers):
 		for i := range min(len(s.answers), len(o.answers)) {
 			if s.answers[i] != o.answers[i] {
@@ -217,7 +217,7 @@ func (m *subject) play(steps []step, against *recording) (recording, error) {
 func (r *recording) compare(s step, result []byte, cheap state) error {
 	was := r.states[s.number]
 	if want := r.results[s.number]; !bytes.Equal(want, result) {
-		return s.divergenceError(fmt.Errorf("first difference at %s: results %s and %s", s, parts.Shown(want), parts.Shown(result)), was, cheap)
+		return s.divergenceError(fmt.Errorf("first difference at %s: results %s and %s", s, machinetest.Shown(want), machinetest.Shown(result)), was, cheap)
 	}
 	if d := was.describeDifference(cheap); d != "" {
 		return s.divergenceError(fmt.Errorf("first difference after %s: %s", s, d), was, cheap)

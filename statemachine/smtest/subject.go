@@ -7,8 +7,8 @@ import (
 	"io"
 
 	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/machinetest"
 	"github.com/oarlock/oarlock/statemachine"
-	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
 // subject is a state machine under test. It calls the state machine as a server would, and converts misbehavior into
@@ -49,7 +49,7 @@ func (m *subject) checkRetainedResults() error {
 	for _, g := range m.retained {
 		if !bytes.Equal(g.bytes, g.original) {
 			return withRule(ruleByteOwnership, fmt.Errorf("%s was %s when it was returned, and is %s now: the machine reuses its bytes; return a copy",
-				g.what, parts.Shown(g.original), parts.Shown(g.bytes)))
+				g.what, machinetest.Shown(g.original), machinetest.Shown(g.bytes)))
 		}
 	}
 	return nil
@@ -60,9 +60,9 @@ func (s *suite) newSubject() (*subject, error) { return s.newSubjectOf(s.factory
 // newSubjectOf creates a state machine by calling program, and activates its first version and schema (see joinGroup).
 func (s *suite) newSubjectOf(program func() statemachine.StateMachine, first *groupRules) (*subject, error) {
 	s.recordCall(factoryCallName)
-	machine, err := parts.Made(program)
+	machine, err := machinetest.Made(program)
 	if err != nil {
-		return nil, withRule(parts.PromiseFactory, err)
+		return nil, withRule(machinetest.PromiseFactory, err)
 	}
 	m, err := s.wrapMachine(machine)
 	if err != nil {
@@ -87,7 +87,7 @@ func (s *suite) wrapMachine(machine statemachine.StateMachine) (*subject, error)
 	case err != nil:
 		return nil, err
 	case index != 0 || len(records) != 0:
-		return nil, withRule(parts.PromiseFactory, fmt.Errorf("Load of a new machine returned index %d and %d records: the factory must give each machine its own empty storage", index, len(records)))
+		return nil, withRule(machinetest.PromiseFactory, fmt.Errorf("Load of a new machine returned index %d and %d records: the factory must give each machine its own empty storage", index, len(records)))
 	}
 	return m, nil
 }
@@ -195,7 +195,7 @@ func (m *subject) expire(scheduled statemachine.Scheduled, index uint64, nanos i
 }
 
 func (m *subject) query(q []byte) (result []byte, failed bool, err error) {
-	what := "Query of " + parts.Shown(q)
+	what := "Query of " + machinetest.Shown(q)
 	lent := bytes.Clone(q)
 	var queryErr error
 	err = catchPanic(what, func() { result, queryErr = m.machine.Query(lent) })
@@ -205,7 +205,7 @@ func (m *subject) query(q []byte) (result []byte, failed bool, err error) {
 	m.suite.queryStats.record(queryErr)
 	own := bytes.Clone(result)
 	m.poisonBytes(lent)
-	m.handleResult("the answer to the query "+parts.Shown(q), result)
+	m.handleResult("the answer to the query "+machinetest.Shown(q), result)
 	return own, queryErr != nil, err
 }
 
@@ -213,11 +213,11 @@ func (m *subject) query(q []byte) (result []byte, failed bool, err error) {
 func (m *subject) capture() (snapshot statemachine.Snapshot, err error) {
 	m.suite.recordCall("Snapshot")
 	var failed error
-	tries := int64(parts.SnapshotTries)
+	tries := int64(machinetest.SnapshotTries)
 	if m.suite.refusedSnapshots.Load() >= refusedSnapshotsMax {
 		tries = 1
 	}
-	err = catchPanic("Snapshot", func() { snapshot, failed = parts.TrySnapshot(m.machine, tries) })
+	err = catchPanic("Snapshot", func() { snapshot, failed = machinetest.TrySnapshot(m.machine, tries) })
 	switch {
 	case err != nil:
 		return nil, err
@@ -225,7 +225,7 @@ func (m *subject) capture() (snapshot statemachine.Snapshot, err error) {
 		m.suite.refusedSnapshots.Add(1)
 		return nil, snapshotRefusedError(failed)
 	case snapshot == nil:
-		return nil, withRule(parts.PromiseSnapshot, errors.New("Snapshot returned neither a snapshot nor an error"))
+		return nil, withRule(machinetest.PromiseSnapshot, errors.New("Snapshot returned neither a snapshot nor an error"))
 	}
 	m.suite.refusedSnapshots.Store(0)
 	return snapshot, nil
@@ -241,10 +241,10 @@ func (m *subject) write(snapshot statemachine.Snapshot, to io.Writer) error {
 	m.suite.recordCall("Snapshot.Close")
 	err = errors.Join(err, failed, catchPanic("Snapshot.Close", func() { closed = snapshot.Close() }))
 	if err = errors.Join(err, closed); err != nil {
-		return withRule(parts.PromiseSnapshot, err)
+		return withRule(machinetest.PromiseSnapshot, err)
 	}
 	if n != count.n {
-		return withRule(parts.PromiseSnapshot, fmt.Errorf("Snapshot.WriteTo returned %d bytes, but wrote %d", n, count.n))
+		return withRule(machinetest.PromiseSnapshot, fmt.Errorf("Snapshot.WriteTo returned %d bytes, but wrote %d", n, count.n))
 	}
 	return nil
 }

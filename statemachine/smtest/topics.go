@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/oarlock/oarlock/internal/machinetest"
 	"github.com/oarlock/oarlock/internal/topics"
 	"github.com/oarlock/oarlock/statemachine"
-	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
 const (
@@ -102,7 +102,7 @@ func (c *topicCheck) execute(what string, entry func() error) error {
 			return err
 		case !woken && notYet == nil:
 			return fmt.Errorf("the query %s waited for the topics %q and has an answer after %s, which marked none of "+
-				"them, so its caller would keep waiting; mark the topic as changed there", parts.Shown(w.query), w.topics, what)
+				"them, so its caller would keep waiting; mark the topic as changed there", machinetest.Shown(w.query), w.topics, what)
 		case !woken:
 			kept = append(kept, w)
 		case notYet != nil && len(notYet.Topics) > 0:
@@ -138,7 +138,7 @@ func (c *topicCheck) addWaiters(n int) error {
 // ask runs a query, and returns its NotYetError if the query must wait. notYet is nil if Query returns an answer or any
 // other error.
 func (c *topicCheck) ask(q []byte) (notYet *statemachine.NotYetError, err error) {
-	what := "Query of " + parts.Shown(q)
+	what := "Query of " + machinetest.Shown(q)
 	c.m.suite.recordCall(what)
 	err = catchPanic(what, func() {
 		_, answer := c.m.machine.Query(bytes.Clone(q))

@@ -5,9 +5,9 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/oarlock/oarlock/internal/machinetest"
 	"github.com/oarlock/oarlock/internal/typed"
 	"github.com/oarlock/oarlock/statemachine"
-	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
 // A correct release may add commands and queries, or fields to them. So what this file finds is listed in
@@ -93,7 +93,7 @@ func (u *upgrade) compareQueries() error {
 	i := differing[0]
 	return fmt.Errorf("%d of %d get different answers; for example, the query %s returns %s in the previous program, and %s in the new one; "+
 		"if callers rely on it, keep the old answer until the new version is active",
-		len(differing), len(older), parts.Shown(s.intactQueries[i]), older[i], newer[i])
+		len(differing), len(older), machinetest.Shown(s.intactQueries[i]), older[i], newer[i])
 }
 
 // queryOutcome is what a query has returned.
@@ -121,7 +121,7 @@ func (q queryOutcome) String() string {
 	if q.err != nil {
 		return fmt.Sprintf("the error %q", q.err)
 	}
-	return parts.Shown(q.answer)
+	return machinetest.Shown(q.answer)
 }
 
 // answersBeforeActivation executes the log up to the activation on a new machine of a program, and queries it. It leaves
@@ -135,7 +135,7 @@ func (u *upgrade) answersBeforeActivation(program func() statemachine.StateMachi
 		return nil, err
 	}
 	for _, q := range u.suite.intactQueries {
-		what := "Query of " + parts.Shown(q)
+		what := "Query of " + machinetest.Shown(q)
 		u.suite.recordCall(what)
 		var got queryOutcome
 		if err := catchPanic(what, func() { got.answer, got.err = m.machine.Query(bytes.Clone(q)) }); err != nil {

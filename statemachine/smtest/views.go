@@ -6,8 +6,8 @@ import (
 	"sync"
 
 	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/machinetest"
 	"github.com/oarlock/oarlock/statemachine"
-	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
 // onView is a state machine whose queries run on a view.
@@ -64,7 +64,7 @@ func (s *suite) queryView(goroutines int) error {
 		for i := range got {
 			if got[i] != want[i] {
 				return fmt.Errorf("the query %s returns %s %s, but %s if later commands pass it; make it depend only on the state",
-					parts.Shown(queries[i]), parts.Shown([]byte(want[i].answer)), s.describePosition(half), parts.Shown([]byte(got[i].answer)))
+					machinetest.Shown(queries[i]), machinetest.Shown([]byte(want[i].answer)), s.describePosition(half), machinetest.Shown([]byte(got[i].answer)))
 			}
 		}
 		return err

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/oarlock/oarlock/statemachine/smtest/parts"
+	"github.com/oarlock/oarlock/internal/machinetest"
 )
 
 // callWatchdog records the calls that a check makes, so that a timeout can be explained.
@@ -89,7 +89,7 @@ func (w *callWatchdog) timeoutError(timeout time.Duration) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if time.Since(w.since) > timeout/2 {
-		return withRule(parts.PromiseReturns, fmt.Errorf("%w after %s in %s: is that call waiting for a snapshot to be written or closed?", errStuck, timeout, w.currentCall))
+		return withRule(machinetest.PromiseReturns, fmt.Errorf("%w after %s in %s: is that call waiting for a snapshot to be written or closed?", errStuck, timeout, w.currentCall))
 	}
 	w.abandoned = true
 	all, most, method := 0, callStats{}, ""
@@ -99,7 +99,7 @@ func (w *callWatchdog) timeoutError(timeout time.Duration) error {
 			most, method = *c, name
 		}
 	}
-	return withRule(parts.PromiseInTime, fmt.Errorf("%w (%s), although no call is stuck: the check made %s, of which %s of %s took most "+
+	return withRule(machinetest.PromiseInTime, fmt.Errorf("%w (%s), although no call is stuck: the check made %s, of which %s of %s took most "+
 		"of the time (%s on average); raise Timeout or lower Commands", errSlow, timeout, formatCount(all, "call"), formatCount(most.count, "call"), method, meanDuration(most)))
 }
 
@@ -109,7 +109,7 @@ func meanDuration(c callStats) time.Duration {
 
 // goexitError returns the error for a call that ended its goroutine.
 func goexitError(what string) error {
-	return withRule(parts.PromiseReturns, fmt.Errorf("%s did not return, because %w by runtime.Goexit (t.Fatal, "+
+	return withRule(machinetest.PromiseReturns, fmt.Errorf("%s did not return, because %w by runtime.Goexit (t.Fatal, "+
 		"t.FailNow and t.Skip all call Goexit)", what, errGoexit))
 }
 

@@ -8,10 +8,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/machinetest"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/smtest"
-	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
 // Checker runs a user's state machine in simulated clusters. Call Probe first, and then RunSeed for each cluster.
@@ -55,7 +55,7 @@ func (c *Checker) Probe() ProbeResult {
 		machines = append(machines, m.machine)
 	}
 	if w.failure == nil && len(machines) > 1 {
-		if err := parts.CheckSuccessor(machines[0], machines[1]); err != nil {
+		if err := machinetest.CheckSuccessor(machines[0], machines[1]); err != nil {
 			w.fail(checkUserActivation, "%v", err)
 		}
 	}
@@ -101,7 +101,7 @@ type ClusterResult struct {
 // RunSeed runs the cluster of one seed. It returns an error only if a generator of commands or queries panics.
 func (c *Checker) RunSeed(seed uint64) (*ClusterResult, error) {
 	var p *Plan
-	if err := parts.Generated(func() { p = c.buildPlan(seed) }); err != nil {
+	if err := machinetest.Generated(func() { p = c.buildPlan(seed) }); err != nil {
 		return nil, err
 	}
 	r, late := c.runWithTimeout(p, RunOptions{SkipHistories: true})
@@ -225,7 +225,7 @@ func (p *userPlan) maybeDamage(r *rand.Rand, command []byte) []byte {
 	if r.IntN(damagedCommandInterval) > 0 {
 		return command
 	}
-	damaged, how := parts.Damage(r, command)
+	damaged, how := machinetest.Damage(r, command)
 	if p.damageByCommand == nil {
 		p.damageByCommand = map[string]string{}
 	}
@@ -272,7 +272,7 @@ func (w *callWatchdog) timeoutFinding(timeout time.Duration) *smtest.Finding {
 		return &smtest.Finding{Check: checkUserReturns.name, Text: fmt.Sprintf("a cluster did not finish within %s; the last call was %s, which has not returned for %s",
 			timeout, what, since.Round(time.Millisecond))}
 	}
-	return &smtest.Finding{Check: parts.PromiseInTime, Text: fmt.Sprintf("a cluster took longer than Options.Timeout (%s), although nothing is stuck: %d calls were made; raise Timeout", timeout, calls)}
+	return &smtest.Finding{Check: machinetest.PromiseInTime, Text: fmt.Sprintf("a cluster took longer than Options.Timeout (%s), although nothing is stuck: %d calls were made; raise Timeout", timeout, calls)}
 }
 
 // runWithTimeout runs a plan on a separate goroutine, so that a blocking state machine produces a finding instead of

@@ -10,11 +10,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/machinetest"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/kv"
 	"github.com/oarlock/oarlock/statemachine/smtest"
-	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
 // errorFlatteningMachine behaves like a state machine in another language: it returns the errors that it receives as
@@ -128,7 +128,7 @@ func TestRestoreThatIgnoresAReadErrorIsReported(t *testing.T) {
 func TestTimeoutDistinguishesASlowClusterFromABlockedCall(t *testing.T) {
 	w := new(callWatchdog)
 	w.recordCall("Apply")
-	require.Equal(t, parts.PromiseInTime, w.timeoutFinding(time.Hour).Check)
+	require.Equal(t, machinetest.PromiseInTime, w.timeoutFinding(time.Hour).Check)
 	w.since = time.Now().Add(-time.Hour)
-	require.Equal(t, parts.PromiseReturns, w.timeoutFinding(time.Hour).Check)
+	require.Equal(t, machinetest.PromiseReturns, w.timeoutFinding(time.Hour).Check)
 }

@@ -9,9 +9,9 @@ import (
 	"io"
 	"slices"
 
+	"github.com/oarlock/oarlock/internal/machinetest"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
-	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
 // userMachine is one server's instance of the user's state machine. It runs inside the simulator's own state machine,
@@ -174,7 +174,7 @@ func (g *userMachine) snapshot(count uint64, own []byte) (statemachine.Snapshot,
 	s := &userSnapshot{machine: g, count: count, rules: g.rules, simPart: own}
 	s.state = g.oracle.fingerprint(g)
 	var err error
-	if !g.oracle.callMachine(g, count, nil, "Snapshot", func() { s.userPart, err = parts.TakeSnapshot(g.machine) }) {
+	if !g.oracle.callMachine(g, count, nil, "Snapshot", func() { s.userPart, err = machinetest.TakeSnapshot(g.machine) }) {
 		return nil, errUserMachine
 	}
 	if err == nil && s.userPart == nil {
@@ -186,7 +186,7 @@ func (g *userMachine) snapshot(count uint64, own []byte) (statemachine.Snapshot,
 		g.refusedSnapshots++
 		if g.refusedSnapshots >= refusedSnapshotsMax {
 			g.oracle.fail(checkUserCapture, g, count, nil, nil, "Snapshot of server %d, which %s, returned an error on all %d attempts, with commands between them; the last error: %v",
-				g.server, g.oracle.describePosition(count), g.refusedSnapshots*parts.SnapshotTries, err)
+				g.server, g.oracle.describePosition(count), g.refusedSnapshots*machinetest.SnapshotTries, err)
 		}
 		g.oracle.world.traceBoth("server %d refuses a snapshot: %v", g.server, err)
 		return nil, err
@@ -403,7 +403,7 @@ func (s userState) describeDifference(o userState) string {
 	if s.snapshot == nil || o.snapshot == nil {
 		return ""
 	}
-	return "; " + parts.Difference(s.snapshot, o.snapshot)
+	return "; " + machinetest.Difference(s.snapshot, o.snapshot)
 }
 
 // keptSnapshotBytesMax is the size of the largest snapshot that is kept for a byte-wise comparison.
@@ -430,7 +430,7 @@ func (g *userOracle) fingerprint(who *userMachine) (s userState) {
 	var failed error
 	refused := false
 	ok := g.callMachine(who, 0, nil, "Snapshot", func() {
-		captured, err := parts.TakeSnapshot(who.machine)
+		captured, err := machinetest.TakeSnapshot(who.machine)
 		if refused = err != nil || captured == nil; refused {
 			return
 		}

@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"io"
 
+	"github.com/oarlock/oarlock/internal/machinetest"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
-	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
 // The rules for a user's state machine. They are not listed in allChecks, which holds the rules for the library.
@@ -18,10 +18,10 @@ var (
 	checkUserQuery      = &check{104, "Query changes nothing, and answers the same in the same state", nil}
 	checkUserExpiry     = &check{105, "Expire clears every timer that is due", nil}
 	checkUserNoPanic    = &check{106, "every command is executed", nil}
-	checkUserReturns    = &check{107, parts.PromiseReturns, nil}
-	checkUserFactory    = &check{108, parts.PromiseFactory, nil}
-	checkUserCapture    = &check{109, parts.PromiseSnapshot, nil}
-	checkUserActivation = &check{110, parts.PromiseActivation, nil}
+	checkUserReturns    = &check{107, machinetest.PromiseReturns, nil}
+	checkUserFactory    = &check{108, machinetest.PromiseFactory, nil}
+	checkUserCapture    = &check{109, machinetest.PromiseSnapshot, nil}
+	checkUserActivation = &check{110, machinetest.PromiseActivation, nil}
 	checkUserIndexes    = &check{111, "an index has the keys of all rows", nil}
 )
 
@@ -142,7 +142,7 @@ const factoryCallName = "the factory"
 func (g *userOracle) newMachine(who raft.ServerID, p *program) *userMachine {
 	copied := &userMachine{oracle: g, server: who, program: p}
 	var failed error
-	g.callMachine(copied, 0, nil, factoryCallName, func() { copied.machine, failed = parts.Made(g.plan.factories[p.number]) })
+	g.callMachine(copied, 0, nil, factoryCallName, func() { copied.machine, failed = machinetest.Made(g.plan.factories[p.number]) })
 	if copied.machine == nil {
 		g.fail(checkUserFactory, copied, 0, nil, nil, "%v", failed)
 		copied.machine = placeholderMachine{}
@@ -187,7 +187,7 @@ func (g *userOracle) callMachine(who *userMachine, count uint64, e *userEntry, w
 	defer func() {
 		if p := recover(); p != nil {
 			ok = false
-			g.fail(rule, who, count, e, nil, "%s panicked on server %d, which would %s: %s", what, who.server, parts.PanicEffect(what, "stop it"), parts.PanicText(p))
+			g.fail(rule, who, count, e, nil, "%s panicked on server %d, which would %s: %s", what, who.server, machinetest.PanicEffect(what, "stop it"), machinetest.PanicText(p))
 		}
 	}()
 	do()
@@ -278,4 +278,4 @@ func (g *userOracle) recordAnswer(who *userMachine, count uint64, q []byte, a us
 	}
 }
 
-func formatBytes(b []byte) string { return parts.Shown(b) }
+func formatBytes(b []byte) string { return machinetest.Shown(b) }

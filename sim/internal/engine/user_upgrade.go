@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/machinetest"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/statemachine"
-	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
 // userRules are the version and the schema that were last set on a user's state machine.
@@ -35,11 +35,11 @@ func (g *userMachine) pointAt(count uint64) statePoint {
 
 // describeProgram returns a program with the level, versions, schema and admission check that m declares.
 func describeProgram(number int, m statemachine.StateMachine) program {
-	p := program{number: number, schema: parts.Schema(m), level: apply.ProgramOf(m).LevelMax}
-	if lowest, highest, declared := parts.Versions(m); declared {
+	p := program{number: number, schema: machinetest.Schema(m), level: apply.ProgramOf(m).LevelMax}
+	if lowest, highest, declared := machinetest.Versions(m); declared {
 		p.lowest, p.highest = lowest, highest
 	}
-	p.admits = parts.Admitter(m) != nil
+	p.admits = machinetest.Admitter(m) != nil
 	return p
 }
 
@@ -118,7 +118,7 @@ func (g *userMachine) callUnderRules(count uint64, what string, call func() erro
 // log. If the check rejects one, admit returns nil and marks it to bypass the user's state machine.
 func (g *userMachine) admit(count uint64, k *op, command []byte) (refusal error) {
 	lent := bytes.Clone(command)
-	g.oracle.callMachine(g, count, nil, "Admit of "+formatBytes(command), func() { refusal = parts.Admitter(g.machine)(lent) })
+	g.oracle.callMachine(g, count, nil, "Admit of "+formatBytes(command), func() { refusal = machinetest.Admitter(g.machine)(lent) })
 	poisonBytes(lent)
 	if k.client == nil {
 		k.skipsUser, refusal = refusal != nil, nil

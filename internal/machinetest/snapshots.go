@@ -1,4 +1,4 @@
-package parts
+package machinetest
 
 import "github.com/oarlock/oarlock/statemachine"
 

@@ -1,4 +1,4 @@
-package parts
+package machinetest
 
 // Names of the rules that are checked by more than one suite.
 const (
