@@ -8,10 +8,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/store/vfsdir"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/memlog"
 	"github.com/oarlock/oarlock/persistentlog/seglog"
-	"github.com/oarlock/oarlock/persistentlog/vfsdir"
 	"github.com/oarlock/oarlock/raft"
 )
 

@@ -1,7 +1,5 @@
 // Package vfsdir lets persistentlog.Files store snapshots on a Pebble vfs.FS. Tests use it to put the log and the
 // snapshots on the same simulated disk, so that crashes and failures affect both.
-//
-// This package is public only for oarlock's own use. Its API stays available, but will not be extended.
 package vfsdir
 
 import (
