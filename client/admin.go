@@ -16,21 +16,19 @@ type adminCluster struct{ *Client }
 
 func (c adminCluster) Servers() remote.Group { return c.servers() }
 
-func (c adminCluster) CommandBytesMax() (limit int) {
+func (c adminCluster) CommandBytesMax() int {
 	d := c.driver()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	own := c.core
-	if c.shared != nil {
-		own = c.shared.core
-	}
-	if own == nil || d.closed {
+	switch {
+	case d.closed:
 		return 0
+	case c.shared != nil:
+		return c.shared.CommandBytesMax()
+	case c.core != nil:
+		return c.core.CommandBytesMax()
 	}
-	for _, l := range own.links {
-		limit = max(limit, l.commandBytesMax)
-	}
-	return limit
+	return 0
 }
 
 func (c adminCluster) Addresses() ([]string, map[raft.ServerID]string, error) {
@@ -38,7 +36,7 @@ func (c adminCluster) Addresses() ([]string, map[raft.ServerID]string, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	return appendNew(known, c.directory.all()...), c.options.Addresses, nil
+	return appendNew(known, c.directory.All()...), c.options.Addresses, nil
 }
 
 func (c adminCluster) Shared(group raft.GroupID) admin.Cluster { return adminCluster{c.Group(group)} }

@@ -87,7 +87,7 @@ func (k *conn) run(address string) {
 	_ = err // the error reports a panic, which Close also returns
 
 	// The core may have hung up because of the server's history. It does no I/O, so this goroutine does the review.
-	k.client.directory.guard.Review(k.client.open, k.client.dialer())
+	k.client.directory.Guard().Review(k.client.open, k.client.dialer())
 }
 
 func (k *conn) connectAndRead(address string) (err error) {
@@ -132,7 +132,7 @@ func (k *conn) reportConnected(socket net.Conn) error {
 		if server, ok := socket.(wire.LocalServer); ok {
 			k.local = newLocalPath(k, server)
 			k.client.goroutines.Go(k.local.reportLoop)
-			k.client.engine.markLocal(k.id, k.local)
+			k.client.engine.MarkLocal(k.id, k.local)
 		}
 		k.client.engine.Connected(k.client.now(), k.id)
 	})
@@ -181,7 +181,7 @@ func (k *conn) notePartialResponse(now time.Duration, r *wire.ResponseReader) {
 	k.owesReceipt.Store(true)
 	k.wakeWriter()
 	if core := k.client.core; core != nil {
-		core.extendDrain(now, k.id)
+		core.ExtendDrain(now, k.id)
 	}
 }
 

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"encoding/binary"
 	"fmt"
 	"time"
 
@@ -76,7 +77,21 @@ func (k *call) mayHaveHadEffect() bool {
 }
 
 // transferToAnyVoter is the body of a leadership transfer that lets the leader choose the target.
-var transferToAnyVoter = string(AppendTransfer(nil, 0))
+var transferToAnyVoter = string(appendTransfer(nil, 0))
+
+// appendTransfer appends the body of an OpTransferLeadership call.
+func appendTransfer(dst []byte, to raft.ServerID) []byte {
+	return binary.BigEndian.AppendUint64(dst, uint64(to))
+}
+
+// decodeTransferTarget decodes the output of appendTransfer. For any other input it returns an id that no server has,
+// so the leader refuses the transfer.
+func decodeTransferTarget(body []byte) raft.ServerID {
+	if len(body) != 8 {
+		return ^raft.ServerID(0)
+	}
+	return raft.ServerID(binary.BigEndian.Uint64(body))
+}
 
 // acceptsAnyServer reports whether the caller has asked for a stale read.
 func (k *call) acceptsAnyServer() bool { return k.anyServer || k.consistency.Level == Stale }
@@ -156,6 +171,9 @@ type Handle struct {
 	generation uint32
 	group      *groupCore // the call's group; nil unless the call was made on a client from Client.Group
 }
+
+// isShared reports whether a multiplexer runs the call, and so must cancel it.
+func isShared(h Handle) bool { return h.group != nil }
 
 // callList is a doubly linked list of calls. A call is in at most one list.
 type callList struct {

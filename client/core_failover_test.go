@@ -441,7 +441,7 @@ func TestFormerLeaderMayFinishAResponseThatKeepsArriving(t *testing.T) {
 	s.fail(one, s.takeRequest(one, wire.MethodPropose), &wire.NotLeaderError{Leader: 2, Address: "two"})
 	for range 10 {
 		s.core.Heard(s.now, one)
-		s.core.extendDrain(s.now, one)
+		s.core.ExtendDrain(s.now, one)
 		s.advanceTime(time.Second)
 	}
 	s.succeed(one, executed)

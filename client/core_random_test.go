@@ -88,7 +88,7 @@ func (m *model) check(t require.TestingT) {
 	require.Less(t, m.maxSequenceSpread, wire.SequenceWindow)
 	require.Zero(t, m.core.readRoute.queued.length+m.core.queuedProposals.length+m.core.leaderRoute.queued.length+m.core.resendCount+m.core.proposalBytes+m.core.proposalsOutsideWindow)
 	for _, s := range m.core.sessions {
-		m.core.recall(s.loan)
+		m.core.Recall(s.loan)
 		require.True(t, s.isEmpty())
 		require.Zero(t, s.pending)
 	}

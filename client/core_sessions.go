@@ -208,7 +208,7 @@ func (c *core) renewSessions(l *link) {
 	for i := len(c.sessions) - 1; i >= 0; i-- {
 		switch s := c.sessions[i]; {
 		case c.now < c.renewalTime(s) || !c.maySend(l, 0):
-		case !c.recall(s.loan) && s.isEmpty() && len(c.sessions) > 1:
+		case !c.Recall(s.loan) && s.isEmpty() && len(c.sessions) > 1:
 			c.dropSession(s)
 			c.sendForSession(l, opSessionClose, s.id)
 		default:
@@ -245,7 +245,7 @@ func (c *core) handleExpiry(session uint64) {
 // dropSession forgets a session. Its in-flight proposals still receive their own responses. Proposals that await a resend
 // fail if they may have been executed, and are otherwise queued for another session.
 func (c *core) dropSession(s *session) {
-	c.recall(s.loan)
+	c.Recall(s.loan)
 	c.sessions = slices.DeleteFunc(c.sessions, func(other *session) bool { return other == s })
 	for !s.isEmpty() {
 		k := s.at(s.floor)

@@ -32,7 +32,7 @@ type directory struct {
 	reported   map[raft.ServerID][]string // each server's addresses according to the cluster's member list
 	identified map[string]bool            // addresses whose server is known
 	failed     map[string]bool            // addresses whose latest connection attempt has failed
-	cached     []string                   // the cached result of directory.all, or nil
+	cached     []string                   // the cached result of directory.All, or nil
 }
 
 func newDirectory(o coreOptions) *directory {
@@ -43,10 +43,13 @@ func newDirectory(o coreOptions) *directory {
 	for _, id := range slices.Sorted(maps.Keys(o.ByID)) {
 		d.configured, d.identified[o.ByID[id]] = appendNew(d.configured, o.ByID[id]), true
 	}
-	d.guard = remote.NewHistoryGuard(d.configured, d.all)
+	d.guard = remote.NewHistoryGuard(d.configured, d.All)
 	d.noteChange()
 	return d
 }
+
+// Guard returns the guard that keeps all of the client's connections to one history of the cluster.
+func (d *directory) Guard() *remote.HistoryGuard { return d.guard }
 
 // appendNew appends the addresses that the list lacks.
 func appendNew(list []string, addresses ...string) []string {
@@ -83,8 +86,8 @@ func (d *directory) noteHello(address string, hello *wire.ClientHello) {
 	d.addMembers(hello.Members)
 }
 
-// noteMembers records a member list that has arrived on a separate connection, unless it is from a different cluster.
-func (d *directory) noteMembers(cluster raft.ClusterID, members []wire.ClientAddress) {
+// NoteMembers records a member list that has arrived on a separate connection, unless it is from a different cluster.
+func (d *directory) NoteMembers(cluster raft.ClusterID, members []wire.ClientAddress) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.cluster.IsZero() || d.cluster == cluster {
@@ -140,9 +143,9 @@ func (d *directory) appendServer(list []string, id raft.ServerID) []string {
 	return list
 }
 
-// candidates returns the addresses at which the given servers may be, or nil if none is known. It includes configured
+// Candidates returns the addresses at which the given servers may be, or nil if none is known. It includes configured
 // addresses whose server id is unknown, because the client may be unable to reach the addresses in the member list.
-func (d *directory) candidates(servers []raft.ServerID) (list []string) {
+func (d *directory) Candidates(servers []raft.ServerID) (list []string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, id := range servers {
@@ -156,8 +159,8 @@ func (d *directory) candidates(servers []raft.ServerID) (list []string) {
 	return list
 }
 
-// all returns the addresses of all servers, the configured ones first. The caller must not change the list.
-func (d *directory) all() []string {
+// All returns the addresses of all servers, the configured ones first. The caller must not change the list.
+func (d *directory) All() []string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.cached == nil {
@@ -180,8 +183,8 @@ func (d *directory) reachedAt(id raft.ServerID) string {
 	return d.reached[id]
 }
 
-// withMembers appends the configured addresses, and then those of the latest member list.
-func (d *directory) withMembers(list []string) []string {
+// WithMembers appends the configured addresses, and then those of the latest member list.
+func (d *directory) WithMembers(list []string) []string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	list = appendNew(list, d.configured...)

@@ -38,7 +38,7 @@ func (c *Client) Group(id raft.GroupID) *Client {
 	h := c.groupHub()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.clientOf(h.mux.group(cmp.Or(id, raft.DefaultGroup)))
+	return h.clientOf(h.mux.Group(cmp.Or(id, raft.DefaultGroup)))
 }
 
 // hub runs the multiplexer of a client's groups. Its Client only provides the lock, the connections and the timer.
@@ -46,7 +46,9 @@ type hub struct {
 	*Client
 	parent    *Client
 	mux       *multiplexer
-	verifying map[*groupCore]bool // the groups for which a catalog lookup is running
+	sets      map[raft.GroupID]*Shards // by the id of the set
+	setOf     map[raft.GroupID]*Shards // by the group of each shard
+	verifying map[*groupCore]bool      // the groups for which a catalog lookup is running
 	// hasCatalog is set once a server has reported an active catalog.
 	hasCatalog atomic.Bool
 }
@@ -60,10 +62,14 @@ func (c *Client) groupHub() *hub {
 	defer c.mu.Unlock()
 	if c.hub.Load() == nil {
 		o := c.options.toCoreOptions()
-		o.Cluster = c.core.cluster
-		h := &hub{parent: c, mux: newMultiplexer(o, c.directory), verifying: make(map[*groupCore]bool)}
+		o.Cluster = c.core.Cluster()
+		h := &hub{parent: c, sets: make(map[raft.GroupID]*Shards), setOf: make(map[raft.GroupID]*Shards), verifying: make(map[*groupCore]bool)}
+		h.mux = newMultiplexer(o, c.directory, h.lookUp)
 		h.Client = newClient(c.options, c.directory, h.mux)
-		h.open, h.endOpen, h.closed, h.mux.closed, h.mux.lookUp = c.open, c.endOpen, c.closed, c.closed, h.lookUp
+		h.open, h.endOpen, h.closed = c.open, c.endOpen, c.closed
+		if c.closed {
+			h.mux.Close(h.now())
+		}
 		h.Client.hub.Store(h)
 		c.hub.Store(h)
 	}
@@ -72,13 +78,15 @@ func (c *Client) groupHub() *hub {
 
 // clientOf returns the client of a group. The caller holds mu.
 func (h *hub) clientOf(g *groupCore) *Client {
-	if g.client == nil {
-		g.client = &Client{options: h.options, directory: h.directory, open: h.open, waiters: h.waiters, shared: g}
-		g.client.options.Group = g.id
-		g.client.adminHandle = admin.NewHandle(adminCluster{g.client})
-		g.client.hub.Store(h)
+	if c, ok := g.Client.(*Client); ok {
+		return c
 	}
-	return g.client
+	c := &Client{options: h.options, directory: h.directory, open: h.open, waiters: h.waiters, shared: g}
+	c.options.Group = g.ID()
+	c.adminHandle = admin.NewHandle(adminCluster{c})
+	c.hub.Store(h)
+	g.Client = c
+	return c
 }
 
 // driver returns the client whose lock, connections and timer serve c.
@@ -94,26 +102,26 @@ func (c *Client) group() raft.GroupID { return cmp.Or(c.options.Group, raft.Defa
 func (c *Client) dialer() remote.Dialer {
 	o := &c.options
 	return remote.Dialer{
-		Dial: o.Dial, Cluster: o.Cluster, DialTimeout: o.DialTimeout, ResponseBytesMax: o.ResponseBytesMax, History: c.directory.guard,
+		Dial: o.Dial, Cluster: o.Cluster, DialTimeout: o.DialTimeout, ResponseBytesMax: o.ResponseBytesMax, History: c.directory.Guard(),
 	}
 }
 
 // servers returns a remote.Group for the client's group. It serves the calls that open their own connection.
 func (c *Client) servers() remote.Group {
-	return remote.Group{Dialer: c.dialer(), ID: c.group(), Addresses: c.firstAddresses, Fallback: c.directory.all, OnLeader: c.followMembers}
+	return remote.Group{Dialer: c.dialer(), ID: c.group(), Addresses: c.firstAddresses, Fallback: c.directory.All, OnLeader: c.followMembers}
 }
 
 // followMembers records the members that a survey has found. It makes sure that the list is refreshed from now on, because
 // a client that only takes backups has no connection between them.
 func (c *Client) followMembers(leader *remote.Answer) {
-	c.directory.noteMembers(leader.Cluster, leader.Members)
+	c.directory.NoteMembers(leader.Cluster, leader.Members)
 	h := c.groupHub()
 	h.parent.mu.Lock()
-	refreshes := h.parent.core.usesAllMembers
+	refreshes := h.parent.core.UsesAllMembers()
 	h.parent.mu.Unlock()
 	h.change(func() {
-		if m := h.mux; !refreshes && m.refreshAt == never {
-			m.searchDials, m.refreshAt = len(m.directory.all()), m.now+refreshIntervalMin
+		if !refreshes {
+			h.mux.KeepRefreshing()
 		}
 	})
 }
@@ -127,20 +135,20 @@ func (c *Client) knownAddresses() ([]string, error) {
 	case d.closed:
 		return nil, ErrClosed
 	case c.core == nil:
-		return slices.Clone(c.directory.all()), nil
+		return slices.Clone(c.directory.All()), nil
 	}
-	return slices.Clone(c.core.addresses), nil
+	return c.core.Addresses(), nil
 }
 
 // firstAddresses returns the initial server addresses for calls that open their own connection, such as feeds.
 func (c *Client) firstAddresses() []string {
 	if c.shared == nil {
-		return c.directory.withMembers(nil)
+		return c.directory.WithMembers(nil)
 	}
 	h := c.hub.Load()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return c.directory.withMembers(c.directory.candidates(c.shared.servers))
+	return c.directory.WithMembers(c.directory.Candidates(c.shared.Servers()))
 }
 
 // doubtShard is called when a call that uses its own connection has failed on every server. If the group is a shard, it
@@ -149,7 +157,7 @@ func (c *Client) doubtShard() (mayHaveMoved bool, ended error) {
 	if g := c.shared; g != nil {
 		h := c.hub.Load()
 		h.change(func() {
-			if mayHaveMoved, ended = g.isShard(), g.ended; mayHaveMoved {
+			if mayHaveMoved, ended = g.IsShard(), g.Ended(); mayHaveMoved {
 				h.lookUp(g)
 			}
 		})

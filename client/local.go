@@ -51,28 +51,28 @@ func (c *Client) newAttempt(w *waiter, command []byte) *attempt {
 // proposeUnderLoan passes a blocked caller's command to the server without involving the core. It returns nil if no lent
 // session has a free sequence number.
 func (c *Client) proposeUnderLoan(w *waiter, command []byte) *loan {
-	if c.core == nil || !c.core.loans.exist.Load() || !c.core.options.fitsLoan(command) {
+	if c.core == nil || !c.core.MayBorrow(command) {
 		return nil
 	}
 	a := c.newAttempt(w, command)
 	k := &a.loanCall
-	k.body, k.tag, k.handle = command, w, &w.handle
-	if !c.core.loans.take(k) {
+	k.Body, k.Tag, k.Handle = command, w, &w.handle
+	proposal := wire.LocalProposal{Command: a.command}
+	path, ok := c.core.Borrow(k, &proposal).(*localPath)
+	if !ok {
 		a.recycle(c)
 		return nil
 	}
-	o := k.loan
-	a.path = o.link.localPath
-	w.turn = a.path.server.Enqueue(wire.LocalProposal{
-		Group: c.core.options.Group, Session: o.session.id, Sequence: k.sequence, Floor: k.floor, Command: a.command,
-	}, a)
-	return o
+	lent := k.Loan() // After Enqueue, another goroutine may recycle the attempt.
+	a.path = path
+	w.turn = path.server.Enqueue(proposal, a)
+	return lent
 }
 
 // finishUnderLoan gives w its result and returns true if the proposal succeeded on a session that is still lent.
 func (a *attempt) finishUnderLoan(w *waiter) bool {
 	c, r := a.path.conn.client, &a.response
-	if a.loan == nil || r.Err != nil || !c.core.loans.finish(&a.loanCall, r.Index) {
+	if a.Loan() == nil || r.Err != nil || !c.core.FinishBorrowed(&a.loanCall, r.Index) {
 		return false
 	}
 	w.index = uint64(r.Index)
@@ -85,10 +85,10 @@ func (a *attempt) finishUnderLoan(w *waiter) bool {
 
 // handOver passes a proposal to the server. The caller holds the client's lock, which keeps the proposals in order.
 func (p *localPath) handOver(h *handover) {
-	w, _ := h.tag.(*waiter)
-	a := p.conn.client.newAttempt(w, h.proposal.Command)
-	a.path, a.response.ID, h.proposal.Command = p, h.id, a.command
-	switch turn := p.server.Enqueue(h.proposal, a); {
+	w, _ := h.Tag.(*waiter)
+	a := p.conn.client.newAttempt(w, h.Proposal.Command)
+	a.path, a.response.ID, h.Proposal.Command = p, h.ID, a.command
+	switch turn := p.server.Enqueue(h.Proposal, a); {
 	case turn == nil:
 	case w != nil && w == p.conn.client.caller:
 		w.turn = turn
@@ -141,9 +141,9 @@ func (a *attempt) report(w *waiter) error {
 func (a *attempt) deliver(now time.Duration) {
 	k := a.path.conn
 	k.client.engine.Heard(now, k.id)
-	if a.loan != nil {
-		k.client.core.recall(a.loan)
-		a.response.ID = a.requestID
+	if a.Loan() != nil {
+		k.client.core.Recall(a.Loan())
+		a.response.ID = a.RequestID()
 	}
 	k.client.engine.Received(now, k.id, &a.response)
 	a.recycle(k.client)

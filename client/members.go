@@ -2,7 +2,6 @@ package client
 
 import (
 	"context"
-	"encoding/binary"
 
 	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/internal/wire"
@@ -101,16 +100,7 @@ func AppendChange(dst []byte, change raft.MembershipChange) []byte {
 // AppendTransfer encodes the body of an OpTransferLeadership call and appends it to dst. Pass the id of the new leader,
 // or 0 to select the most suitable other voter.
 func AppendTransfer(dst []byte, to raft.ServerID) []byte {
-	return binary.BigEndian.AppendUint64(dst, uint64(to))
-}
-
-// decodeTransferTarget decodes the output of AppendTransfer. For any other input it returns an id that no server has,
-// so the leader refuses the transfer.
-func decodeTransferTarget(body []byte) raft.ServerID {
-	if len(body) != 8 {
-		return ^raft.ServerID(0)
-	}
-	return raft.ServerID(binary.BigEndian.Uint64(body))
+	return appendTransfer(dst, to)
 }
 
 // ParseMembership decodes the result of OpMembers and OpChangeMembership. Errors match ErrMalformed.

@@ -218,13 +218,13 @@ func (m *model) start(op Op, size int, consistency ...Consistency) *modelCall {
 	}
 	m.calls = append(m.calls, k)
 	m.addTrace("start %d %s %v", op, k.command, k.consistency)
-	lent, blocks := &loanCall{body: []byte(k.command), tag: k, handle: &k.handle}, op == OpPropose && m.faults.blocking > 0 && m.chance(m.faults.blocking)
-	if blocks && m.core.options.fitsLoan(lent.body) && m.core.loans.take(lent) {
+	lent, blocks := &loanCall{Body: []byte(k.command), Tag: k, Handle: &k.handle}, op == OpPropose && m.faults.blocking > 0 && m.chance(m.faults.blocking)
+	if blocks && m.core.options.fitsLoan(lent.Body) && m.core.loans.take(lent) {
 		m.proposeUnderLoan(lent)
 	} else {
-		k.handle = m.core.Start(m.now, op, lent.body, k, consistency...)
+		k.handle = m.core.Start(m.now, op, lent.Body, k, consistency...)
 		if blocks {
-			m.core.lendSessionOf(k.handle)
+			m.core.LendSessionOf(k.handle)
 		}
 	}
 	m.performActions()
@@ -232,7 +232,7 @@ func (m *model) start(op Op, size int, consistency ...Consistency) *modelCall {
 		m.scheduleAfter(time.Duration(m.random.Int64N(int64(400*time.Millisecond))), func() {
 			m.addTrace("cancel %s", k.command)
 			if k.completions == 0 {
-				m.core.recall(lent.loan)
+				m.core.Recall(lent.loan)
 			}
 			m.core.Cancel(m.now, k.handle, context.DeadlineExceeded)
 			m.performActions()
@@ -259,7 +259,7 @@ func (m *model) performActions() {
 	for _, id := range a.Writable {
 		m.deliverRequests(id)
 	}
-	for _, h := range a.handovers {
+	for _, h := range a.Handovers {
 		m.handOver(h)
 	}
 	m.mostSessions = max(m.mostSessions, len(m.core.sessions))
@@ -286,7 +286,7 @@ func (m *model) dial(d dial) {
 		} else {
 			conn.open = true
 			if server == m.faults.localServer {
-				m.core.markLocal(conn.id, nil)
+				m.core.MarkLocal(conn.id, nil)
 			}
 			m.core.Connected(m.now, conn.id)
 		}
@@ -345,12 +345,12 @@ func (m *model) deliverRequests(id connID) {
 
 // handOver passes a proposal to the local server. It can overtake requests on the connection, and outlive the connection.
 func (m *model) handOver(h handover) {
-	p, conn := h.proposal, m.conns[h.conn]
+	p, conn := h.Proposal, m.conns[h.Conn]
 	m.handovers++
-	m.addTrace("hand over %d %s", h.conn, p.Command)
+	m.addTrace("hand over %d %s", h.Conn, p.Command)
 	m.runWhenUnfrozen(conn, m.now, func() {
 		m.serve(conn, wire.ClientRequest{
-			ID: h.id, Method: wire.MethodPropose, Session: p.Session, Sequence: p.Sequence, Floor: p.Floor, Body: p.Command, Indexed: true,
+			ID: h.ID, Method: wire.MethodPropose, Session: p.Session, Sequence: p.Sequence, Floor: p.Floor, Body: p.Command, Indexed: true,
 		})
 	})
 }
@@ -359,20 +359,20 @@ func (m *model) proposeUnderLoan(k *loanCall) {
 	conn := m.conns[k.loan.link.id]
 	id := uint32(1<<31 + len(conn.lent))
 	conn.lent[id] = k
-	m.handOver(handover{conn: conn.id, id: id, proposal: wire.LocalProposal{Session: k.loan.session.id, Sequence: k.sequence, Floor: k.floor, Command: k.body}})
+	m.handOver(handover{Conn: conn.id, ID: id, Proposal: wire.LocalProposal{Session: k.loan.session.id, Sequence: k.sequence, Floor: k.floor, Command: k.Body}})
 }
 
 // finishUnderLoan does what a blocked caller does with its response, and reports whether that has ended the call.
 func (m *model) finishUnderLoan(lent *loanCall, r *wire.ClientResponse) bool {
 	if index, result, err := r.ClientIndexed(); r.Err == nil && err == nil && m.core.loans.finish(lent, index) {
-		k := lent.tag.(*modelCall)
+		k := lent.Tag.(*modelCall)
 		k.completions, k.result, k.ended = k.completions+1, string(result), m.now
 		m.loanSuccesses++
 		m.lostSeen = m.lostSeen || m.core.Seen() < index
 		return true
 	}
 	m.loanRecalls++
-	m.core.recall(lent.loan)
+	m.core.Recall(lent.loan)
 	r.ID = lent.requestID
 	return false
 }

@@ -19,12 +19,10 @@ type multiplexer struct {
 	now     time.Duration
 	closed  bool
 	cluster raft.ClusterID
-	// lookUp starts a catalog lookup for a group that its known servers have failed to serve. It must not block.
-	lookUp func(*groupCore)
+	lookUp  func(*groupCore)
 
 	groups map[raft.GroupID]*groupCore
-	sets   map[raft.GroupID]*Shards // by the id of the set
-	shards map[raft.GroupID]shardAt // the set and the shard number of each shard's group
+	shards map[raft.GroupID][]raft.ServerID // the servers of each shard's group, according to the shard maps
 	timers groupHeap
 	dirty  []*groupCore // groups whose cores have handled events and may have actions to collect
 	dials  []dial       // a buffer for collect
@@ -48,9 +46,11 @@ type multiplexer struct {
 
 // groupCore is the multiplexer's state for one group.
 type groupCore struct {
+	// Client belongs to the caller, who stores its own object for the group here.
+	Client any
+
 	mux      *multiplexer
 	id       raft.GroupID
-	client   *Client
 	core     *core // nil until the first call
 	channels []*channel
 	isDirty  bool
@@ -69,31 +69,32 @@ type groupCore struct {
 	successor *groupCore // the group that replaces this one after the shard was recovered
 }
 
-func newMultiplexer(o coreOptions, d *directory) *multiplexer {
+// newMultiplexer returns a multiplexer without groups. It calls lookUp for a group that its known servers have failed to
+// serve. lookUp must start a lookup in the catalog, and must not block.
+func newMultiplexer(o coreOptions, d *directory, lookUp func(*groupCore)) *multiplexer {
 	o = o.withDefaults()
 	o.noMemberRefresh = true
 	return &multiplexer{
-		options: o, random: rand.New(rand.NewPCG(o.Seed, 0x67726f757073)), cluster: o.Cluster, directory: d,
-		groups: make(map[raft.GroupID]*groupCore), sets: make(map[raft.GroupID]*Shards), shards: make(map[raft.GroupID]shardAt),
+		options: o, random: rand.New(rand.NewPCG(o.Seed, 0x67726f757073)), cluster: o.Cluster, directory: d, lookUp: lookUp,
+		groups: make(map[raft.GroupID]*groupCore), shards: make(map[raft.GroupID][]raft.ServerID),
 		sockets: make(map[string]*socket), byConn: make(map[connID]*socket), checkAt: never, refreshAt: never,
 		handshakeTimeouts: make(map[string]int),
 	}
 }
 
-// group returns the state of a group, which it creates if necessary.
-func (m *multiplexer) group(id raft.GroupID) *groupCore {
+// Group returns the state of a group, which it creates if necessary.
+func (m *multiplexer) Group(id raft.GroupID) *groupCore {
 	g := m.groups[id]
 	if g == nil {
-		g = &groupCore{mux: m, id: id, wakeAt: never}
-		if at, ok := m.shards[id]; ok {
-			g.servers = at.set.routes[at.number].Servers
-		}
+		g = &groupCore{mux: m, id: id, wakeAt: never, servers: m.shards[id]}
 		m.groups[id] = g
 	}
 	return g
 }
 
-func (m *multiplexer) beginEvent(now time.Duration) {
+// BeginEvent advances the clock and clears the previous event's actions. Call it before the methods that change the
+// multiplexer but take no time, such as SetShard.
+func (m *multiplexer) BeginEvent(now time.Duration) {
 	m.now = max(m.now, now)
 	if m.actionsTaken {
 		m.actionsTaken = false
@@ -120,9 +121,6 @@ func (g *groupCore) touch() *core {
 	return g.core
 }
 
-// isShard reports whether the group appears in a shard map that the client has loaded.
-func (g *groupCore) isShard() bool { return g.mux.shards[g.id].set != nil }
-
 // current returns the group that has taken over this group's calls, or the group itself.
 func (g *groupCore) current() *groupCore {
 	for g.successor != nil {
@@ -134,7 +132,7 @@ func (g *groupCore) current() *groupCore {
 // Start is like core.Start.
 func (g *groupCore) Start(now time.Duration, op Op, body []byte, tag any, consistency ...Consistency) Handle {
 	m := g.mux
-	m.beginEvent(now)
+	m.BeginEvent(now)
 	if op.followsShard() {
 		g = g.current()
 	}
@@ -155,6 +153,22 @@ func (g *groupCore) Start(now time.Duration, op Op, body []byte, tag any, consis
 	return h
 }
 
+// Seen is like core.Seen, for the group that now has this group's calls.
+func (g *groupCore) Seen() raft.Index {
+	if c := g.current().core; c != nil {
+		return c.Seen()
+	}
+	return 0
+}
+
+// CommandBytesMax is like core.CommandBytesMax.
+func (g *groupCore) CommandBytesMax() int {
+	if g.core == nil {
+		return 0
+	}
+	return g.core.CommandBytesMax()
+}
+
 func (g *groupCore) refusal() error {
 	if g.mux.closed {
 		return ErrClosed
@@ -162,11 +176,11 @@ func (g *groupCore) refusal() error {
 	return g.ended
 }
 
-// Cancel is like core.Cancel.
-func (g *groupCore) Cancel(now time.Duration, h Handle, cause error) {
-	g.mux.beginEvent(now)
-	if g = g.current(); g.refusal() == nil {
-		g.touch().Cancel(g.mux.now, h, cause)
+// Cancel is like core.Cancel, for a call that groupCore.Start has begun.
+func (m *multiplexer) Cancel(now time.Duration, h Handle, cause error) {
+	m.BeginEvent(now)
+	if g := h.group.current(); g.refusal() == nil {
+		g.touch().Cancel(m.now, h, cause)
 	}
 }
 
@@ -193,9 +207,9 @@ func (g *groupCore) end(why error, successor *groupCore) {
 	}
 }
 
-// Tick implements engine.
+// Tick is like core.Tick.
 func (m *multiplexer) Tick(now time.Duration) {
-	m.beginEvent(now)
+	m.BeginEvent(now)
 	if m.closed {
 		return
 	}
@@ -210,7 +224,7 @@ func (m *multiplexer) Tick(now time.Duration) {
 	}
 }
 
-// Deadline implements engine.
+// Deadline is like core.Deadline.
 func (m *multiplexer) Deadline() time.Duration {
 	d := min(m.checkAt, m.refreshAt)
 	if len(m.timers) > 0 {
@@ -219,9 +233,9 @@ func (m *multiplexer) Deadline() time.Duration {
 	return d
 }
 
-// Close implements engine.
+// Close is like core.Close.
 func (m *multiplexer) Close(now time.Duration) {
-	m.beginEvent(now)
+	m.BeginEvent(now)
 	m.closed = true
 	for _, g := range m.groups {
 		if g.core != nil {
@@ -230,9 +244,9 @@ func (m *multiplexer) Close(now time.Duration) {
 	}
 }
 
-// Actions implements engine.
+// Actions is like core.Actions.
 func (m *multiplexer) Actions() *actions {
-	m.beginEvent(m.now)
+	m.BeginEvent(m.now)
 	for len(m.dirty) > 0 || m.reading != nil {
 		for i := 0; i < len(m.dirty); i++ { // collect may add groups
 			m.collect(m.dirty[i])
@@ -294,7 +308,7 @@ func (g *groupCore) followRoutes() {
 	if g.doubted {
 		g.doubted = false
 		m.refreshSoon()
-		if g.isShard() || g.missing != nil {
+		if g.IsShard() || g.missing != nil {
 			m.lookUp(g)
 		}
 	}
@@ -320,7 +334,7 @@ func (g *groupCore) noteRefusal(why error, all bool, calls uint64) bool {
 	if all {
 		g.searchesAll, g.directoryVersion = true, 0
 	}
-	if all && !g.isShard() {
+	if all && !g.IsShard() {
 		g.missing, g.missingFor = why, calls
 	}
 	return true
@@ -332,8 +346,8 @@ func (g *groupCore) noteRefusal(why error, all bool, calls uint64) bool {
 func (g *groupCore) updateAddresses() {
 	d := g.mux.directory
 	g.directoryVersion = d.version.Load()
-	all := d.all()
-	addresses := d.candidates(g.servers)
+	all := d.All()
+	addresses := d.Candidates(g.servers)
 	if len(addresses) == 0 || g.searchesAll {
 		addresses = all
 	} else if g.failedRounds > 0 {

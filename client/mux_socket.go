@@ -172,7 +172,7 @@ func (ch *channel) write(r *wire.ClientRequest, tag any) {
 		ch.waits[sent.id] = r.ID
 	}
 	if s.isLocal && r.Method == wire.MethodPropose {
-		s.mux.actions.handovers = append(s.mux.actions.handovers, newHandover(s.id, r, tag))
+		s.mux.actions.Handovers = append(s.mux.actions.Handovers, newHandover(s.id, r, tag))
 		return
 	}
 	s.write(r)
@@ -264,15 +264,16 @@ func (s *socket) unblock() {
 	s.blocked = slices.Delete(s.blocked, kept, i)
 }
 
-func (m *multiplexer) markLocal(conn connID, _ *localPath) {
+// MarkLocal is like core.MarkLocal.
+func (m *multiplexer) MarkLocal(conn connID, _ any) {
 	if s := m.byConn[conn]; s != nil {
 		s.isLocal = true
 	}
 }
 
-// Connected implements engine.
+// Connected is like core.Connected.
 func (m *multiplexer) Connected(now time.Duration, conn connID) {
-	m.beginEvent(now)
+	m.BeginEvent(now)
 	if s := m.byConn[conn]; s != nil {
 		s.heardAt, s.pingedAt = m.now, m.now // hello is the first ping
 		s.accepted = true
@@ -280,15 +281,15 @@ func (m *multiplexer) Connected(now time.Duration, conn connID) {
 	}
 }
 
-// Disconnected implements engine.
+// Disconnected is like core.Disconnected.
 func (m *multiplexer) Disconnected(now time.Duration, conn connID, why error) {
-	m.beginEvent(now)
+	m.BeginEvent(now)
 	if m.byConn[conn] != nil {
 		m.byConn[conn].lose(why)
 	}
 }
 
-// TakeOutput implements engine.
+// TakeOutput is like core.TakeOutput.
 func (m *multiplexer) TakeOutput(conn connID, spare []byte) (out []byte) {
 	if s := m.byConn[conn]; s != nil && len(s.output) > 0 {
 		out, s.output = s.output, spare[:0]
@@ -296,9 +297,9 @@ func (m *multiplexer) TakeOutput(conn connID, spare []byte) (out []byte) {
 	return out
 }
 
-// Heard implements engine.
+// Heard is like core.Heard.
 func (m *multiplexer) Heard(now time.Duration, conn connID) {
-	m.beginEvent(now)
+	m.BeginEvent(now)
 	s := m.byConn[conn]
 	if s == nil {
 		return
@@ -327,9 +328,9 @@ func (s *socket) answerListeners() {
 	}
 }
 
-// Received implements engine. The caller must have called Heard in the same event.
+// Received is like core.Received. The caller must have called Heard in the same event.
 func (m *multiplexer) Received(now time.Duration, conn connID, r *wire.ClientResponse) {
-	m.beginEvent(now)
+	m.BeginEvent(now)
 	switch s := m.byConn[conn]; {
 	case s == nil || m.closed:
 	case r.Notification:
@@ -462,6 +463,13 @@ func (m *multiplexer) checkSockets() {
 	}
 }
 
+// KeepRefreshing starts the periodic requests for the member list, unless they have begun.
+func (m *multiplexer) KeepRefreshing() {
+	if m.refreshAt == never {
+		m.searchDials, m.refreshAt = len(m.directory.All()), m.now+refreshIntervalMin
+	}
+}
+
 // refreshSoon brings the next request for the member list forward, because a group may need an address that the client
 // lacks.
 func (m *multiplexer) refreshSoon() {
@@ -470,7 +478,7 @@ func (m *multiplexer) refreshSoon() {
 
 // searchMember is like core.searchMember.
 func (m *multiplexer) searchMember() {
-	m.searchDials, m.refreshInterval = len(m.directory.all()), 0
+	m.searchDials, m.refreshInterval = len(m.directory.All()), 0
 	m.refreshSoon()
 }
 
@@ -486,7 +494,7 @@ func (m *multiplexer) refreshMembers() {
 			m.searchDials, m.refreshInterval = m.searchDials-1, 0
 			m.refreshSoon()
 		}
-		all := m.directory.all()
+		all := m.directory.All()
 		m.refreshDials++
 		next := m.socketTo(all[m.refreshDials%len(all)])
 		if next.hello == nil {

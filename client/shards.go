@@ -88,12 +88,13 @@ func (s *Shards) Shard(number int) *Client {
 	defer h.mu.Unlock()
 	var g *groupCore
 	if id := s.routes[number].Group; s.deleted == nil {
-		g = h.mux.group(id)
+		g = h.mux.Group(id)
 	} else {
-		g = &groupCore{mux: h.mux, id: id, ended: s.deleted}
+		g = h.mux.EndedGroup(id, s.deleted)
 	}
-	s.clients[number].Store(h.clientOf(g))
-	return g.client
+	c := h.clientOf(g)
+	s.clients[number].Store(c)
+	return c
 }
 
 // All returns the number and the client of each shard, in order.

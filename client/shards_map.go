@@ -22,17 +22,11 @@ const reloadPauseMin, reloadPauseMax = 50 * time.Millisecond, 2 * time.Second
 // reloadTimeoutMax bounds the timeout of a reload, which begins at DialTimeout and doubles on a slow link.
 const reloadTimeoutMax = 2 * time.Minute
 
-// shardAt identifies a shard by its set and its number in that set.
-type shardAt struct {
-	set    *Shards
-	number int
-}
-
 // change runs an event that changes the multiplexer, unless the client is closed.
 func (h *hub) change(event func()) {
 	// The error can be ignored here: it reports a panic, which Close also returns.
 	_ = h.runEvent(func() {
-		h.mux.beginEvent(h.now())
+		h.mux.BeginEvent(h.now())
 		if !h.closed {
 			event()
 		}
@@ -43,9 +37,9 @@ func (h *hub) change(event func()) {
 // client already has a newer one.
 func (h *hub) adopt(name string, a catalog.Answer) (s *Shards) {
 	h.change(func() {
-		if s = h.mux.sets[a.Map.ID]; s == nil {
+		if s = h.sets[a.Map.ID]; s == nil {
 			s = newShards(h, name, a.Map)
-			h.mux.sets[s.id] = s
+			h.sets[s.id] = s
 		}
 		s.apply(a)
 	})
@@ -58,23 +52,19 @@ func (s *Shards) apply(a catalog.Answer) bool {
 	if s.routes != nil && a.Revision <= s.revision || len(a.Map.Shards) != s.Count() || s.deleted != nil {
 		return false
 	}
-	m, old := s.hub.mux, s.routes
+	h, old := s.hub, s.routes
 	s.routes, s.revision = a.Map.Shards, a.Revision
 	for number, route := range s.routes {
-		m.shards[route.Group] = shardAt{s, number}
-		if g := m.groups[route.Group]; g != nil {
-			g.setServers(route.Servers)
-		}
+		h.setOf[route.Group] = s
+		h.mux.SetShard(route.Group, route.Servers)
 		if old == nil || old[number].Group == route.Group {
 			continue
 		}
-		delete(m.shards, old[number].Group)
+		replaced := old[number].Group
+		delete(h.setOf, replaced)
 		s.clients[number].Store(nil)
-		if g := m.groups[old[number].Group]; g != nil {
-			g.end(fmt.Errorf("%w: a recovery has replaced group %d by group %d as shard %d of %q", ErrNoGroup, g.id, route.Group, number, s.name),
-				m.group(route.Group))
-			delete(m.groups, g.id)
-		}
+		why := fmt.Errorf("%w: a recovery has replaced group %d by group %d as shard %d of %q", ErrNoGroup, replaced, route.Group, number, s.name)
+		h.mux.EndShard(replaced, route.Group, why)
 	}
 	return true
 }
@@ -82,29 +72,26 @@ func (s *Shards) apply(a catalog.Answer) bool {
 // forget removes a deleted shard set from the client, and fails the calls to its shards.
 func (h *hub) forget(id raft.GroupID) {
 	h.change(func() {
-		m, s := h.mux, h.mux.sets[id]
+		s := h.sets[id]
 		if s == nil {
 			return
 		}
 		s.deleted = fmt.Errorf("%w: %q was deleted", ErrNoShards, s.name)
-		delete(m.sets, id)
+		delete(h.sets, id)
 		for _, route := range s.routes {
-			if g := m.groups[route.Group]; g != nil {
-				g.end(s.deleted, nil)
-			}
-			delete(m.groups, route.Group)
-			delete(m.shards, route.Group)
+			delete(h.setOf, route.Group)
+			h.mux.EndShard(route.Group, 0, s.deleted)
 		}
 	})
 }
 
-// lookUp implements multiplexer.lookUp. The caller holds mu.
+// lookUp starts a catalog lookup for a group that its known servers have failed to serve. The caller holds mu.
 func (h *hub) lookUp(g *groupCore) {
-	if at, ok := h.mux.shards[g.id]; ok {
-		at.set.doubted = true
-		if !at.set.reloading {
-			at.set.reloading = true
-			h.goroutines.Go(at.set.reloadWhileDoubted)
+	if set := h.setOf[g.ID()]; set != nil {
+		set.doubted = true
+		if !set.reloading {
+			set.reloading = true
+			h.goroutines.Go(set.reloadWhileDoubted)
 		}
 	} else if !h.verifying[g] {
 		h.verifying[g] = true
@@ -163,17 +150,14 @@ func (h *hub) verify(g *groupCore) {
 	ctx, cancel := context.WithTimeout(h.open, 2*h.dialer().Timeout())
 	defer cancel()
 	h.mu.Lock()
-	calls := g.missingFor
+	lastCall := g.BeginLookUp()
 	h.mu.Unlock()
-	exists, err := h.groupExists(ctx, g.id)
+	exists, err := h.groupExists(ctx, g.ID())
 	if exists || err != nil {
-		clock.Sleep(h.open, h.mux.options.BackoffMax)
+		clock.Sleep(h.open, h.mux.BackoffMax())
 	}
 	h.change(func() {
-		if !exists && (err == nil || errors.Is(err, ErrDenied)) && g.missing != nil && g.ended == nil {
-			g.touch().failUnsentCalls(h.mux.now, calls, g.missing)
-		}
-		g.missing = nil
+		g.EndLookUp(lastCall, !exists && (err == nil || errors.Is(err, ErrDenied)))
 		delete(h.verifying, g)
 	})
 }

@@ -20,7 +20,7 @@ type waiter struct {
 	err      error
 
 	answered atomic.Pointer[attempt] // a local server's response, which the blocked goroutine reports to the core
-	handle   Handle                  // the call's handle; with a lent session, core.recall sets it under the client's lock
+	handle   Handle                  // the call's handle; with a lent session, core.Recall sets it under the client's lock
 	turn     wire.LocalTurn          // the local server's turn, which the caller runs after releasing the client's lock
 }
 
@@ -43,7 +43,7 @@ func (c *Client) callIndexed(ctx context.Context, op Op, body []byte, consistenc
 	if err := ctx.Err(); err != nil {
 		return nil, 0, fmt.Errorf("%w: %w", ErrNotSent, context.Cause(ctx))
 	}
-	if op != OpPropose && !op.isQuery() && progress.IsWatched(ctx) {
+	if op != OpPropose && op != OpQuery && op != OpQueryLocal && progress.IsWatched(ctx) {
 		finish := c.driver().watched.add(ctx)
 		defer func() { finish(err) }()
 	}
@@ -91,7 +91,7 @@ func (c *Client) await(ctx context.Context, w *waiter, lent *loan) (err error) {
 			err = a.report(w)
 		}
 		if cancelled && lent != nil && err == nil {
-			err = c.runEvent(func() { c.core.recall(lent) })
+			err = c.runEvent(func() { c.core.Recall(lent) })
 		}
 		if cancelled && err == nil {
 			done, err = nil, c.cancel(w.handle, context.Cause(ctx))
