@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/oarlock/oarlock/internal/admin"
+	"github.com/oarlock/oarlock/internal/clientcore"
 	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -36,7 +37,7 @@ func (c adminCluster) Addresses() ([]string, map[raft.ServerID]string, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	return appendNew(known, c.directory.All()...), c.options.Addresses, nil
+	return clientcore.AppendNew(known, c.directory.All()...), c.options.Addresses, nil
 }
 
 func (c adminCluster) Shared(group raft.GroupID) admin.Cluster { return adminCluster{c.Group(group)} }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/bubble"
+	"github.com/oarlock/oarlock/raft"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -276,4 +277,23 @@ func TestInvalidOptionsAreRejected(t *testing.T) {
 		_, err := client.New(o)
 		require.Error(t, err)
 	}
+}
+
+func TestAddressesThatTCPCannotDialAreRefusedAtOnce(t *testing.T) {
+	for address, says := range map[string]string{
+		"nonsense":        `client: Servers: "nonsense" is not an address: missing port in address; write host:port`,
+		"127.0.0.1:99999": `port "99999" is not a number from 1 to 65535`,
+		"":                `"" is not an address`,
+	} {
+		_, err := client.New(client.Options{Servers: []string{"127.0.0.1:7101", address}})
+		require.ErrorContains(t, err, says)
+		_, err = client.New(client.Options{Addresses: map[raft.ServerID]string{7: address}})
+		require.ErrorContains(t, err, "client: Addresses: server 7: ")
+	}
+	c, err := client.New(client.Options{Servers: []string{"127.0.0.1:7101", ":7102"}})
+	require.NoError(t, err)
+	require.NoError(t, c.Close())
+	c, err = client.New(client.Options{Servers: []string{"nonsense"}, Dial: func(context.Context, string) (net.Conn, error) { return nil, net.ErrClosed }})
+	require.NoError(t, err, "a custom Dial may accept any address")
+	require.NoError(t, c.Close())
 }

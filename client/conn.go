@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/clientcore"
 	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/internal/wire"
@@ -26,7 +27,7 @@ var errClientClosed = errors.New("the client closed the connection")
 // conn is the socket behind one of the core's links. One goroutine dials and then reads, and a second one writes.
 type conn struct {
 	client    *Client
-	id        connID
+	id        clientcore.ConnID
 	ctx       context.Context // cancelled to close the connection or abort the dial
 	cancel    context.CancelFunc
 	wakeup    chan struct{}       // signals the writer that there may be output; has capacity 1
@@ -43,7 +44,7 @@ type conn struct {
 
 // dial starts the goroutine of a new connection. The dial has no timeout of its own, because the core aborts it after
 // DialTimeout without progress. The caller holds mu.
-func (c *Client) dial(d dial) {
+func (c *Client) dial(d clientcore.Dial) {
 	ctx, cancel := context.WithCancel(context.Background())
 	k := &conn{client: c, id: d.Conn, ctx: ctx, cancel: cancel, wakeup: make(chan struct{}, 1), closing: make(chan struct{})}
 	c.conns[d.Conn] = k
@@ -51,7 +52,7 @@ func (c *Client) dial(d dial) {
 }
 
 // hangUp closes a connection or aborts its dial. The caller holds mu.
-func (c *Client) hangUp(id connID) {
+func (c *Client) hangUp(id clientcore.ConnID) {
 	if k := c.conns[id]; k != nil {
 		delete(c.conns, id)
 		k.cancel()

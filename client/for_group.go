@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"github.com/oarlock/oarlock/internal/admin"
+	"github.com/oarlock/oarlock/internal/clientcore"
 	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -45,10 +46,10 @@ func (c *Client) Group(id raft.GroupID) *Client {
 type hub struct {
 	*Client
 	parent    *Client
-	mux       *multiplexer
-	sets      map[raft.GroupID]*Shards // by the id of the set
-	setOf     map[raft.GroupID]*Shards // by the group of each shard
-	verifying map[*groupCore]bool      // the groups for which a catalog lookup is running
+	mux       *clientcore.Multiplexer
+	sets      map[raft.GroupID]*Shards       // by the id of the set
+	setOf     map[raft.GroupID]*Shards       // by the group of each shard
+	verifying map[*clientcore.GroupCore]bool // the groups for which a catalog lookup is running
 	// hasCatalog is set once a server has reported an active catalog.
 	hasCatalog atomic.Bool
 }
@@ -63,8 +64,8 @@ func (c *Client) groupHub() *hub {
 	if c.hub.Load() == nil {
 		o := c.options.toCoreOptions()
 		o.Cluster = c.core.Cluster()
-		h := &hub{parent: c, sets: make(map[raft.GroupID]*Shards), setOf: make(map[raft.GroupID]*Shards), verifying: make(map[*groupCore]bool)}
-		h.mux = newMultiplexer(o, c.directory, h.lookUp)
+		h := &hub{parent: c, sets: make(map[raft.GroupID]*Shards), setOf: make(map[raft.GroupID]*Shards), verifying: make(map[*clientcore.GroupCore]bool)}
+		h.mux = clientcore.NewMultiplexer(o, c.directory, h.lookUp)
 		h.Client = newClient(c.options, c.directory, h.mux)
 		h.open, h.endOpen, h.closed = c.open, c.endOpen, c.closed
 		if c.closed {
@@ -77,7 +78,7 @@ func (c *Client) groupHub() *hub {
 }
 
 // clientOf returns the client of a group. The caller holds mu.
-func (h *hub) clientOf(g *groupCore) *Client {
+func (h *hub) clientOf(g *clientcore.GroupCore) *Client {
 	if c, ok := g.Client.(*Client); ok {
 		return c
 	}

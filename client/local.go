@@ -4,6 +4,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/clientcore"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -25,11 +26,11 @@ type localPath struct {
 // attempt tracks a proposal to a server in the same process, until the client has handled the response. It implements
 // wire.LocalCompletion.
 type attempt struct {
-	loanCall // used only if the proposal uses a lent session
-	path     *localPath
-	waiter   *waiter // the blocked caller; nil for Submit
-	command  []byte  // a copy, because the call can end before the server has released the command
-	response wire.ClientResponse
+	clientcore.LoanCall // used only if the proposal uses a lent session
+	path                *localPath
+	waiter              *waiter // the blocked caller; nil for Submit
+	command             []byte  // a copy, because the call can end before the server has released the command
+	response            wire.ClientResponse
 }
 
 // pooledCommandBytesMax is the size of the largest buffer that a pooled attempt keeps.
@@ -50,12 +51,12 @@ func (c *Client) newAttempt(w *waiter, command []byte) *attempt {
 
 // proposeUnderLoan passes a blocked caller's command to the server without involving the core. It returns nil if no lent
 // session has a free sequence number.
-func (c *Client) proposeUnderLoan(w *waiter, command []byte) *loan {
+func (c *Client) proposeUnderLoan(w *waiter, command []byte) *clientcore.Loan {
 	if c.core == nil || !c.core.MayBorrow(command) {
 		return nil
 	}
 	a := c.newAttempt(w, command)
-	k := &a.loanCall
+	k := &a.LoanCall
 	k.Body, k.Tag, k.Handle = command, w, &w.handle
 	proposal := wire.LocalProposal{Command: a.command}
 	path, ok := c.core.Borrow(k, &proposal).(*localPath)
@@ -72,7 +73,7 @@ func (c *Client) proposeUnderLoan(w *waiter, command []byte) *loan {
 // finishUnderLoan gives w its result and returns true if the proposal succeeded on a session that is still lent.
 func (a *attempt) finishUnderLoan(w *waiter) bool {
 	c, r := a.path.conn.client, &a.response
-	if a.Loan() == nil || r.Err != nil || !c.core.FinishBorrowed(&a.loanCall, r.Index) {
+	if a.Loan() == nil || r.Err != nil || !c.core.FinishBorrowed(&a.LoanCall, r.Index) {
 		return false
 	}
 	w.index = uint64(r.Index)
@@ -84,7 +85,7 @@ func (a *attempt) finishUnderLoan(w *waiter) bool {
 }
 
 // handOver passes a proposal to the server. The caller holds the client's lock, which keeps the proposals in order.
-func (p *localPath) handOver(h *handover) {
+func (p *localPath) handOver(h *clientcore.Handover) {
 	w, _ := h.Tag.(*waiter)
 	a := p.conn.client.newAttempt(w, h.Proposal.Command)
 	a.path, a.response.ID, h.Proposal.Command = p, h.ID, a.command
@@ -184,7 +185,7 @@ func (a *attempt) convertError() {
 	parsed, malformed := wire.ParseClientResponse(wire.AppendClientError(nil, r.ID, a.path.server.Hint(r.Err)))
 	r.Err = parsed.Err
 	if malformed != nil {
-		r.Err = withUnknownOutcome(malformed)
+		r.Err = clientcore.WithUnknownOutcome(malformed)
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/oarlock/oarlock/internal/admin"
+	"github.com/oarlock/oarlock/internal/clientcore"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -100,7 +101,7 @@ func AppendChange(dst []byte, change raft.MembershipChange) []byte {
 // AppendTransfer encodes the body of an OpTransferLeadership call and appends it to dst. Pass the id of the new leader,
 // or 0 to select the most suitable other voter.
 func AppendTransfer(dst []byte, to raft.ServerID) []byte {
-	return appendTransfer(dst, to)
+	return clientcore.AppendTransfer(dst, to)
 }
 
 // ParseMembership decodes the result of OpMembers and OpChangeMembership. Errors match ErrMalformed.

@@ -1,18 +1,25 @@
 package client
 
-import "fmt"
+import (
+	"fmt"
+	"reflect"
+)
 
-// BusyGroups describes what the groups of a client still have in flight, and their timers.
+// BusyGroups describes what the groups of a client still have in flight, and their timers. It reads the multiplexer's
+// private fields, and panics if one of them no longer exists.
 func BusyGroups(c *Client) (busy []string) {
 	h := c.groupHub()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for _, g := range h.mux.timers {
-		busy = append(busy, fmt.Sprintf("group %d has a timer", g.id))
+	mux := reflect.ValueOf(h.mux).Elem()
+	for _, g := range mux.FieldByName("timers").Seq2() {
+		busy = append(busy, fmt.Sprintf("group %d has a timer", g.Elem().FieldByName("id").Uint()))
 	}
-	for address, s := range h.mux.sockets {
-		if len(s.pending)+s.requests+s.bytes > 0 {
-			busy = append(busy, fmt.Sprintf("%s: %d pending, %d requests, %d bytes", address, len(s.pending), s.requests, s.bytes))
+	for address, pointer := range mux.FieldByName("sockets").Seq2() {
+		s := pointer.Elem()
+		pending, requests, bytes := s.FieldByName("pending").Len(), s.FieldByName("requests").Int(), s.FieldByName("bytes").Int()
+		if pending > 0 || requests+bytes > 0 {
+			busy = append(busy, fmt.Sprintf("%s: %d pending, %d requests, %d bytes", address.String(), pending, requests, bytes))
 		}
 	}
 	return busy

@@ -12,6 +12,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/clientcore"
 	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/internal/wire"
@@ -86,7 +87,7 @@ func (s *Shards) Shard(number int) *Client {
 	h := s.hub
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	var g *groupCore
+	var g *clientcore.GroupCore
 	if id := s.routes[number].Group; s.deleted == nil {
 		g = h.mux.Group(id)
 	} else {
@@ -130,7 +131,7 @@ func (c *Client) CreateShards(ctx context.Context, name string, o ShardOptions) 
 			return s, nil
 		}
 		if lookErr != nil && !errors.Is(lookErr, ErrNoShards) { // Retry on ErrNoShards: another program has just deleted the set.
-			err = withUnknownOutcome(lookErr)
+			err = clientcore.WithUnknownOutcome(lookErr)
 		}
 	}
 	if errors.Is(err, ErrDenied) { // Report the denial unless there was nothing to create.
@@ -156,7 +157,7 @@ func (c *Client) changeCatalog(ctx context.Context, command catalog.Command) err
 		// If an earlier attempt may have been executed, report an unknown outcome. ErrNoShards and ErrShardsExist are
 		// exceptions: the catalog returned them after those attempts, so they are final.
 		if answered := errors.Is(err, ErrNoShards) || errors.Is(err, ErrShardsExist); err != nil && unknown && !answered && !errors.Is(err, ErrUnknown) {
-			err = withUnknownOutcome(err)
+			err = clientcore.WithUnknownOutcome(err)
 		}
 		return err
 	}

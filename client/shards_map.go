@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/clientcore"
 	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/system/progress"
@@ -86,7 +87,7 @@ func (h *hub) forget(id raft.GroupID) {
 }
 
 // lookUp starts a catalog lookup for a group that its known servers have failed to serve. The caller holds mu.
-func (h *hub) lookUp(g *groupCore) {
+func (h *hub) lookUp(g *clientcore.GroupCore) {
 	if set := h.setOf[g.ID()]; set != nil {
 		set.doubted = true
 		if !set.reloading {
@@ -146,7 +147,7 @@ func (s *Shards) reload(level raft.Level, timeout time.Duration) (changed, timed
 // verify asks the catalog whether a group exists, after all servers have returned ErrNoGroup and no shard map lists it.
 // If the group does not exist, or access is denied, the unsent calls fail. Otherwise they continue, because the group's
 // servers may be down or unknown.
-func (h *hub) verify(g *groupCore) {
+func (h *hub) verify(g *clientcore.GroupCore) {
 	ctx, cancel := context.WithTimeout(h.open, 2*h.dialer().Timeout())
 	defer cancel()
 	h.mu.Lock()

@@ -3,7 +3,42 @@ package client
 import (
 	"fmt"
 	"sync/atomic"
+
+	"github.com/oarlock/oarlock/internal/clientcore"
 )
+
+// Op selects the operation that Submit performs. Each Op corresponds to the Client method of the same name.
+type Op = clientcore.Op
+
+const (
+	// OpPropose corresponds to Client.Propose. The body is the command.
+	OpPropose Op = clientcore.OpPropose
+	// OpQuery corresponds to Client.Query. The body is the query.
+	OpQuery Op = clientcore.OpQuery
+	// OpQueryLocal corresponds to Client.QueryLocal. The body is the query.
+	OpQueryLocal Op = clientcore.OpQueryLocal
+	// OpBarrier corresponds to Client.Barrier. It takes no body.
+	OpBarrier Op = clientcore.OpBarrier
+	// OpStatus corresponds to Client.Status. It takes no body. The result is the encoded status map described in
+	// docs/reference/client-protocol.md.
+	OpStatus Op = clientcore.OpStatus
+	// OpMembers corresponds to Client.Members. It takes no body. Decode the result with ParseMembership.
+	OpMembers Op = clientcore.OpMembers
+
+	// OpChangeMembership corresponds to Client.ChangeMembership. Encode the body with AppendChange and decode the
+	// result with ParseMembership.
+	OpChangeMembership Op = clientcore.OpChangeMembership
+	// OpPlanMembership corresponds to Client.PlanMembership. Encode the body with AppendChange and decode the result
+	// with ParsePlan.
+	OpPlanMembership Op = clientcore.OpPlanMembership
+	// OpTransferLeadership corresponds to Client.TransferLeadership. Encode the body with AppendTransfer.
+	OpTransferLeadership Op = clientcore.OpTransferLeadership
+	// OpStepDown corresponds to Client.StepDown. It takes no body.
+	OpStepDown Op = clientcore.OpStepDown
+)
+
+// Handle identifies a call so that it can be cancelled. The zero Handle does not refer to any call.
+type Handle = clientcore.Handle
 
 // Completion receives the outcome of a call started by Submit. Complete is called exactly once, on an arbitrary
 // goroutine, possibly before Submit returns. It must not block, because that would delay other calls. It may retain
@@ -21,7 +56,7 @@ type Completion interface {
 // started and done is not called. Any other error indicates a bug in this package; the client has then stopped, and
 // done may have been called.
 func (c *Client) Submit(op Op, body []byte, done Completion, consistency ...Consistency) (Handle, error) {
-	_, err := checkConsistency(op, consistency)
+	_, err := clientcore.CheckConsistency(op, consistency)
 	switch {
 	case op < OpPropose || op > OpStepDown:
 		return Handle{}, fmt.Errorf("%w: unknown operation: %d", ErrMalformed, op)

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"sync/atomic"
 
+	"github.com/oarlock/oarlock/internal/clientcore"
 	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/internal/wire"
 )
@@ -20,7 +21,7 @@ type waiter struct {
 	err      error
 
 	answered atomic.Pointer[attempt] // a local server's response, which the blocked goroutine reports to the core
-	handle   Handle                  // the call's handle; with a lent session, core.Recall sets it under the client's lock
+	handle   Handle                  // the call's handle; with a lent session, clientcore.Core.Recall sets it under the client's lock
 	turn     wire.LocalTurn          // the local server's turn, which the caller runs after releasing the client's lock
 }
 
@@ -49,7 +50,7 @@ func (c *Client) callIndexed(ctx context.Context, op Op, body []byte, consistenc
 	}
 	w := c.waiters.Get().(*waiter)
 	w.answered.Store(nil)
-	var lent *loan
+	var lent *clientcore.Loan
 	if op == OpPropose {
 		lent = c.proposeUnderLoan(w, body)
 	}
@@ -74,7 +75,7 @@ func (c *Client) callIndexed(ctx context.Context, op Op, body []byte, consistenc
 
 // await blocks until w has its outcome. lent is the lent session that the call began on, or nil. It returns an error only
 // after a panic in the client.
-func (c *Client) await(ctx context.Context, w *waiter, lent *loan) (err error) {
+func (c *Client) await(ctx context.Context, w *waiter, lent *clientcore.Loan) (err error) {
 	for done := ctx.Done(); err == nil; {
 		if turn := w.turn; turn != nil {
 			w.turn = nil

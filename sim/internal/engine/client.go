@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/clientcore"
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
@@ -15,7 +16,7 @@ type simClient struct {
 	world       *world
 	number      int
 	group       *groupOracle
-	core        *client.Core
+	core        *clientcore.Core
 	conns       []*conn
 	alarmAt     time.Duration
 	registers   [keysMax]uint32 // the value that the client last wrote or read in each register
@@ -36,7 +37,7 @@ func (c *simClient) isCutOffFrom(from *host) bool {
 
 func (w *world) newClient(number int, p ClientPlan) *simClient {
 	c := &simClient{world: w, number: number, group: w.oracle.groups[p.Group-1]}
-	o := client.CoreOptions{
+	o := clientcore.Options{
 		Group: p.Group, Sessionless: p.Sessionless, Seed: w.plan.Seed<<8 + uint64(number), SilenceMax: time.Second, DialTimeout: time.Second,
 		OutstandingMax: pick(w.clientRand, 3, 100), OutstandingBytesMax: pick(w.clientRand, 2000, 1<<20),
 	}
@@ -52,7 +53,7 @@ func (w *world) newClient(number int, p ClientPlan) *simClient {
 	if number%2 == 1 {
 		c.siteHost = number/2%w.plan.Servers + 1
 	}
-	core, err := client.NewCore(o)
+	core, err := clientcore.NewCore(o)
 	if err != nil {
 		w.fail(checkAnswered, "client %d: %v", number, err)
 		return c
@@ -140,7 +141,7 @@ func (c *simClient) runActions() {
 		d.Tag.(*op).finish(d.Result, d.Err)
 		d.Tag.(*op).checkIndex(d.Index)
 	}
-	if at := c.core.Deadline(); at != client.Never && (c.alarmAt == 0 || at < c.alarmAt) {
+	if at := c.core.Deadline(); at != clientcore.Never && (c.alarmAt == 0 || at < c.alarmAt) {
 		c.alarmAt = at
 		w.at(at, func() {
 			if c.alarmAt == at {
@@ -154,7 +155,7 @@ func (c *simClient) runActions() {
 	}
 }
 
-func (c *simClient) findConn(id client.ConnID) *conn {
+func (c *simClient) findConn(id clientcore.ConnID) *conn {
 	for _, k := range c.conns {
 		if k.id == id {
 			return k
@@ -163,7 +164,7 @@ func (c *simClient) findConn(id client.ConnID) *conn {
 	return nil
 }
 
-func (c *simClient) dial(d client.Dial) {
+func (c *simClient) dial(d clientcore.Dial) {
 	w := c.world
 	var server int
 	if _, err := fmt.Sscanf(d.Address, "s%d", &server); err != nil || server < 1 || server > len(w.hosts) {

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/clientcore"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -14,7 +14,7 @@ import (
 type conn struct {
 	world       *world
 	client      *simClient
-	id          client.ConnID
+	id          clientcore.ConnID
 	host        *host
 	incarnation int // the incarnation of the server process that accepted the connection
 	open        bool
