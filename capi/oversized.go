@@ -9,6 +9,7 @@ import (
 	"fmt"
 
 	"github.com/oarlock/oarlock/internal/admin"
+	"github.com/oarlock/oarlock/internal/internals"
 	"github.com/oarlock/oarlock/server"
 )
 
@@ -22,7 +23,7 @@ func oargo_client_command_bytes_max(h C.uintptr_t) C.size_t {
 func oargo_server_command_bytes_max(h C.uintptr_t) C.size_t {
 	defer func() { _ = recover() }() // The limit is then unknown, and the call meets the same failure.
 	if n := serverOf(h).node.Load(); n != nil {
-		return C.size_t(n.Server().InternalCommandBytesMax())
+		return C.size_t(internals.Of(n.Server()).CommandBytesMax())
 	}
 	return 0
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/internals"
 	"github.com/oarlock/oarlock/internal/node/health"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -72,7 +73,7 @@ func (u *applicationUsage) read(ctx context.Context, s *server.Server) usageView
 	defer cancel()
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	all, state := s.InternalPlacement().Usage(ctx), health.Catalog(s)
+	all, state := internals.Of(s).Usage(ctx), health.Catalog(s)
 	return u.add(all, func(id raft.GroupID) (owner usageOwner, isKnown bool) {
 		if state == nil || id < catalog.Group {
 			return usageOwner{Group: id}, id < catalog.Group

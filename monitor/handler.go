@@ -18,6 +18,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/internals"
 	"github.com/oarlock/oarlock/internal/node/health"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -195,9 +196,9 @@ func (h *handler) serveReadiness(w http.ResponseWriter, r *http.Request) {
 
 func (h *handler) serveStatus(w http.ResponseWriter, r *http.Request) {
 	// Ask before and after, because a problem may begin or end meanwhile.
-	texts := h.server.InternalPlacement().PrivateTexts()
+	texts := internals.Of(h.server).PrivateTexts()
 	st, state := h.server.Status(), health.Catalog(h.server)
-	texts = append(texts, h.server.InternalPlacement().PrivateTexts()...)
+	texts = append(texts, internals.Of(h.server).PrivateTexts()...)
 	causes := []error{st.Err}
 	for i := range st.Groups {
 		causes = append(causes, st.Groups[i].Fenced, st.Groups[i].NoSnapshot)

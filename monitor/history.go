@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/internals"
 	"github.com/oarlock/oarlock/internal/node/health"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -41,7 +42,7 @@ type eventRecord struct {
 // recordEvents returns a history that receives the server's events until the server stops.
 func recordEvents(s *server.Server) *eventHistory {
 	h := new(eventHistory)
-	events, self := s.InternalPlacement().Events(eventBufferSize), s.StatusFrom(0, 0).Identity.Server
+	events, self := internals.Of(s).Events(eventBufferSize), s.StatusFrom(0, 0).Identity.Server
 	go func() {
 		for e := range events.Events() {
 			if e.Kind != server.EventTrace {

@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/net/netutil"
 
+	"github.com/oarlock/oarlock/internal/internals"
 	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/system/forks"
 	"github.com/oarlock/oarlock/server"
@@ -106,7 +107,7 @@ func (p *Port) listen(address string) net.Listener {
 		return nil
 	}
 	p.server.SetProblem(problemName, nil)
-	p.server.InternalSetPage(listener.Addr().String())
+	internals.Of(p.server).SetPage(listener.Addr().String())
 	p.mu.Lock()
 	p.listenAddress = listener.Addr()
 	p.mu.Unlock()

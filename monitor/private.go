@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/oarlock/oarlock/internal/internals"
 	"github.com/oarlock/oarlock/internal/panics"
 )
 
@@ -32,7 +33,7 @@ func newCensor(texts []string, errs ...error) censor {
 
 // censor returns a censor for the server's present problems and notes, and for further errors.
 func (h *handler) censor(errs ...error) censor {
-	return newCensor(h.server.InternalPlacement().PrivateTexts(), errs...)
+	return newCensor(internals.Of(h.server).PrivateTexts(), errs...)
 }
 
 // message also cuts off any panic, because one that another server reports arrives as plain text.

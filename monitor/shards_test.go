@@ -21,6 +21,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/internals"
 	"github.com/oarlock/oarlock/internal/node/health"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
@@ -266,12 +267,12 @@ func TestUnknownShardIsReportedAndAnErasedOneIsNot(t *testing.T) {
 			for _, f := range founders {
 				o.Founders = append(o.Founders, raft.Member{ID: f, Address: memnet.Address(f)})
 			}
-			require.NoError(t, c.Server(on).InternalPlacement().Open(o, []byte("label")))
+			require.NoError(t, internals.Of(c.Server(on)).Open(o, []byte("label")))
 		}
 		open(1, unknown, 1)
 		open(1, erased, 1, 2, 3) // It stores its part of the bootstrap, and never learns of a commit.
 		time.Sleep(time.Second)
-		require.NoError(t, c.Server(1).InternalPlacement().Erase(c.ctx, erased, wire.Position{Term: 1, Index: 1}))
+		require.NoError(t, internals.Of(c.Server(1)).Erase(c.ctx, erased, wire.Position{Term: 1, Index: 1}))
 		require.NoError(t, c.Stop(1))
 		require.NoError(t, c.Start(1))
 		require.NoError(t, health.WaitReady(c.ctx, c.Server(1), 0))

@@ -20,7 +20,7 @@ func (g *group) hasHistory() bool { return g.replica.history.Load() != 0 }
 // announcedHistory returns wire.ClientHello.HistoryID. A server that is a member of other groups only must not report that
 // it has no history, because clients would then wait for one.
 func (s *Server) announcedHistory() *string {
-	history := s.InternalPlacement().History()
+	history := placement{s}.History()
 	servesOtherGroup := func(g *group) bool { return g.id != raft.DefaultGroup && g.hasHistory() }
 	servesOnlyOtherGroups := history == "" && slices.ContainsFunc(s.sortedGroups(), servesOtherGroup)
 	if servesOnlyOtherGroups || s.hasPrivateDefaultGroup() {

@@ -109,9 +109,9 @@ func lockedAfterPanicError(group raft.GroupID, panicked error) error {
 		"if this lasts, restart the server, and release locks with defer", group, cause)
 }
 
-// InternalSurvivedPanic reports that the default group's state machine has panicked before the server was opened. It
-// is public only for oarlock's own use.
-func (s *Server) InternalSurvivedPanic(err error) {
+// NoteSurvivedPanic reports that the default group's state machine has panicked before the server was opened.
+func (p placement) NoteSurvivedPanic(err error) {
+	s := p.s
 	if g := s.group(raft.DefaultGroup); g != nil {
 		g.replica.applier.NoteSurvivedPanic(err)
 	}

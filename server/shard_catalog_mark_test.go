@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/internals"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -23,7 +24,7 @@ func TestCatalogExecutesNoCommandOfAClientUntilItIsActive(t *testing.T) {
 		status, err := first.Upgrade(t.Context(), wire.UpgradeStartCatalog)
 		require.NoError(t, err)
 		require.True(t, status.CatalogStarting)
-		p := s.InternalPlacement()
+		p := internals.Of(s)
 		require.NoError(t, p.Open(server.GroupOptions{ID: wire.CatalogGroup, StateMachine: &ledger{}, Founders: c.initialMembers()}, nil))
 		propose := func() error {
 			ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)

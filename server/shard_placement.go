@@ -10,6 +10,7 @@ import (
 	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/appname"
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/internals"
 	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/internal/restore"
 	"github.com/oarlock/oarlock/internal/wire"
@@ -17,12 +18,12 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// placement holds the calls with which package shardhost runs the catalog and the shards on a server
-// (design/shards.md#catalog).
+// placement holds the calls that only oarlock's own packages make, through internals.Of. With most of them, package
+// shardhost runs the catalog and the shards on a server (design/shards.md#catalog).
 type placement struct{ s *Server }
 
-// InternalPlacement returns the calls that manage this server's shards. It is public only for oarlock's own use.
-func (s *Server) InternalPlacement() placement { return placement{s} } //nolint:revive // Other programs must not name the type.
+// internalHandle gives the embedded handle an unexported name.
+type internalHandle = internals.Handle[placement]
 
 // Watch sets a function that is called when a replica's role, membership or rules change, or when it stops. The
 // function must not block.

@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/internals"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/store/storedir"
 	"github.com/oarlock/oarlock/internal/testcluster"
@@ -540,7 +541,7 @@ func TestServerOnDeletedFilesKeepsRunningButAcknowledgesNoCommand(t *testing.T) 
 		_, err := leader.server.Propose(t.Context(), group, []byte("refused"))
 		require.ErrorIs(t, err, server.ErrDiskFull)
 		require.ErrorContains(t, err, "its files were deleted")
-		reports, err := leader.server.InternalSurvey(t.Context())
+		reports, err := internals.Of(leader.server).Survey(t.Context())
 		require.NoError(t, err)
 		require.True(t, reports[0].StoreDeleted)
 		require.Equal(t, snapshots, leader.server.Status().Events[server.EventSnapshot])

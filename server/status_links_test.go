@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/internals"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/transport"
@@ -49,7 +50,7 @@ func TestBothEndsReportALinkThatFailsInOneDirectionButNotARestart(t *testing.T) 
 		type links = map[raft.ServerID][]uint64
 		reportedAfter := func(pause time.Duration) links {
 			time.Sleep(pause)
-			reports, err := leader.server.InternalSurvey(t.Context())
+			reports, err := internals.Of(leader.server).Survey(t.Context())
 			require.NoError(t, err)
 			broken := links{}
 			for _, r := range reports {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/internals"
 	"github.com/oarlock/oarlock/internal/node/health"
 	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/wire"
@@ -61,7 +62,7 @@ func (n *Node) QueryOnce(ctx context.Context, query []byte) error {
 }
 
 // CountRead adds a linearizable read that shares another's query to the server's status.
-func (n *Node) CountRead() { n.Server().InternalPlacement().CountRead(raft.DefaultGroup) }
+func (n *Node) CountRead() { internals.Of(n.Server()).CountRead(raft.DefaultGroup) }
 
 // awaitQueryRetry waits until a query that has failed with err may be repeated, or returns the caller's error.
 func (n *Node) awaitQueryRetry(ctx context.Context, run *serverRun, delay time.Duration, err error) error {

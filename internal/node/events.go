@@ -1,6 +1,9 @@
 package node
 
-import "github.com/oarlock/oarlock/server"
+import (
+	"github.com/oarlock/oarlock/internal/internals"
+	"github.com/oarlock/oarlock/server"
+)
 
 // eventRelay delivers the events of all servers of a node.
 type eventRelay interface {
@@ -10,7 +13,7 @@ type eventRelay interface {
 
 // relayEvents connects the node's first server, and all that it opens later, to n.events.
 func (n *Node) relayEvents(first *server.Server) {
-	relay := first.InternalPlacement().NewEventRelay()
+	relay := internals.Of(first).NewEventRelay()
 	n.events = relay
 	tune := n.options.Tune
 	n.options.Tune = func(o *server.Options) {

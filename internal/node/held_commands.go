@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/internals"
 	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/system/clock"
@@ -69,11 +70,11 @@ func (s *Server) releaseCommands(ctx context.Context) {
 			next := hold.Without(due)
 			if err = dir.SaveHold(next); err == nil {
 				hold = next
-				s.InternalPlacement().SetList(withHold(s.list, hold))
+				internals.Of(s).SetList(withHold(s.list, hold))
 			}
 		}
 		if all { // This needs no free space, so it does not depend on the save.
-			s.InternalPlacement().SetList(withHold(s.list, datadir.Hold{}))
+			internals.Of(s).SetList(withHold(s.list, datadir.Hold{}))
 			s.SetProblem(datadir.HeldName, nil)           // WaitReady returns as soon as the file is gone.
 			s.SetProblem(datadir.HeldName, dir.EndHold()) // If that fails, the next start tries again.
 			return

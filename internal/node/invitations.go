@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/oarlock/oarlock/internal/appname"
+	"github.com/oarlock/oarlock/internal/internals"
 	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/text/shell"
 	"github.com/oarlock/oarlock/internal/wire"
@@ -24,7 +25,7 @@ var errOpeningStore = fmt.Errorf("%w: the server is opening its new store", wire
 
 // acceptInvitations makes one of the node's servers answer invitations.
 func (n *Node) acceptInvitations(s *Server) {
-	s.InternalPlacement().OnInvitation(func(invitation wire.Invitation, done server.Completion) {
+	internals.Of(s).OnInvitation(func(invitation wire.Invitation, done server.Completion) {
 		ctx, cancel := context.WithTimeout(context.Background(), joinAttemptTimeout)
 		s.tasks.Go(func() {
 			defer cancel()
@@ -112,7 +113,7 @@ func (n *Node) createListedStore(waiting *serverRun) error {
 		}
 		return FormatJoining(n.spec)
 	default:
-		return n.spec.createStore(n.closing, n.options, waiting.InternalPlacement().TakeBootstrapPermission())
+		return n.spec.createStore(n.closing, n.options, internals.Of(waiting).TakeBootstrapPermission())
 	}
 }
 

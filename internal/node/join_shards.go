@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/internals"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
@@ -15,7 +16,7 @@ func knowsCatalog(s *server.Server, first server.GroupStatus) bool {
 	if first.Upgrade.Catalog {
 		return true
 	}
-	label, _ := s.InternalPlacement().Label(catalog.Group) // Ignore the error: package shardhost reports an unreadable label.
+	label, _ := internals.Of(s).Label(catalog.Group) // Ignore the error: package shardhost reports an unreadable label.
 	return label != nil
 }
 
@@ -55,7 +56,7 @@ func (s *Server) joinHasEnded(self raft.Member) bool {
 	if state == nil || !state.Knows(store) || !state.Server(self.ID).Registered {
 		return false
 	}
-	own := s.InternalPlacement().Replica(catalog.Group).Status.Membership
+	own := internals.Of(s).Replica(catalog.Group).Status.Membership
 	return !own.Changing() && !slices.ContainsFunc(state.Groups, func(r *catalog.Record) bool {
 		return r.IsCurrent() && slices.ContainsFunc(r.Members, func(m catalog.Store) bool { return m.Server == self.ID && m != store })
 	})

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/oarlock/oarlock/internal/internals"
 	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -27,7 +28,7 @@ const errForeignTerm = wire.UsageError("oarlock: the context is from WhileLeader
 // which ctx derives, or else the current one. It repeats a refused proposal while that term lasts.
 func (n *Node) ProposeAsLeader(ctx context.Context, command []byte) (result []byte, err error) {
 	s := n.Server()
-	term := s.InternalPlacement().LeaderTerm(raft.DefaultGroup)
+	term := internals.Of(s).LeaderTerm(raft.DefaultGroup)
 	if bound, ok := ctx.Value(termKey{}).(boundTerm); ok {
 		if bound.cluster != n.clientOptions.Cluster {
 			return nil, errForeignTerm

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/internals"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -29,7 +30,7 @@ func (n *Node) Changes(ctx context.Context) <-chan struct{} {
 
 // signalChanges signals the changes of one server. It reports whether that server was replaced.
 func (n *Node) signalChanges(ctx context.Context, run *serverRun, changes chan<- struct{}) (replaced bool) {
-	subscription := run.InternalPlacement().Events(changeEventsMax)
+	subscription := internals.Of(run).Events(changeEventsMax)
 	defer subscription.Close()
 	poll := time.NewTicker(changePollInterval)
 	defer poll.Stop()

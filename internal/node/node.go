@@ -14,6 +14,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/admin"
+	"github.com/oarlock/oarlock/internal/internals"
 	"github.com/oarlock/oarlock/internal/node/health"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
@@ -208,7 +209,7 @@ func withOwnServer(o client.Options, id raft.ServerID, own func() *server.Server
 
 // BindClient keeps a new client in the history of its own server, so that no call reaches another cluster with the same name.
 func BindClient(c *client.Client, own func() *server.Server) {
-	admin.Of(c).Servers().History.Bind(func() string { return own().InternalPlacement().History() })
+	admin.Of(c).Servers().History.Bind(func() string { return internals.Of(own()).History() })
 }
 
 // newOwnClient returns a client for the server's background work.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/oarlock/oarlock/internal/internals"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
@@ -16,7 +17,7 @@ const GroupsListedMax = 100
 
 // OwnGroupCount returns the number of open groups, without shards and their catalog.
 func OwnGroupCount(s *server.Server) int {
-	if s.InternalPlacement().Host() == nil {
+	if internals.Of(s).Host() == nil {
 		return s.GroupCount()
 	}
 	return len(ownStatus(s).Groups)
@@ -110,7 +111,7 @@ func (p *Probe) Check(ctx context.Context, s *server.Server) error {
 
 func (p *Probe) checkMany(ctx context.Context, s *server.Server) error {
 	st := s.StatusFrom(0, 1)
-	if s.InternalPlacement().Host() != nil {
+	if internals.Of(s).Host() != nil {
 		st = ownStatus(s)
 	}
 	switch {

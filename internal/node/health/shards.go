@@ -5,13 +5,14 @@ import (
 	"slices"
 
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/internals"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
 
 // Catalog returns a server's copy of the catalog, which may be out of date, or nil if it has none.
 func Catalog(s *server.Server) *catalog.State {
-	if host := s.InternalPlacement().Host(); host != nil {
+	if host := internals.Of(s).Host(); host != nil {
 		return host.Catalog()
 	}
 	return nil
@@ -20,7 +21,7 @@ func Catalog(s *server.Server) *catalog.State {
 // StatusBelow returns a server's status with only the groups whose ids are below end, and avoids reading the other
 // groups. If the server has no catalog, it returns all groups.
 func StatusBelow(s *server.Server, end raft.GroupID) server.Status {
-	if s.InternalPlacement().Host() == nil {
+	if internals.Of(s).Host() == nil {
 		return s.Status()
 	}
 	for count := 4; ; count *= 4 {
@@ -38,7 +39,7 @@ func ownStatus(s *server.Server) server.Status { return StatusBelow(s, catalog.G
 
 // shardsStarting returns why a server's stored shards have not caught up since its start, or "".
 func shardsStarting(s *server.Server) string {
-	if host := s.InternalPlacement().Host(); host != nil {
+	if host := internals.Of(s).Host(); host != nil {
 		return host.Starting()
 	}
 	return ""
@@ -47,7 +48,7 @@ func shardsStarting(s *server.Server) string {
 // shardsAwaitingStore returns why the catalog or a shard cannot count on a new store of this server yet, or "".
 func shardsAwaitingStore(s *server.Server) string {
 	first, _ := s.GroupStatus(raft.DefaultGroup)
-	identity, mark := s.StatusFrom(0, 0).Identity, s.InternalPlacement().Replica(raft.DefaultGroup).Mark
+	identity, mark := s.StatusFrom(0, 0).Identity, internals.Of(s).Replica(raft.DefaultGroup).Mark
 	hasCatalog := mark.Active && mark.Cluster == identity.Cluster // A backup of only group 1 brings the mark of another cluster.
 	if !hasCatalog || first.Witness {
 		return ""

@@ -16,6 +16,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/internals"
 	"github.com/oarlock/oarlock/internal/placement"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -96,12 +97,12 @@ func Start(o Options) *Host {
 	h.options.Kinds = maps.Clone(o.Kinds)
 	var ctx context.Context
 	ctx, h.stop = context.WithCancel(context.Background())
-	o.Server.InternalPlacement().Watch(h.touch)
-	stored := o.Server.InternalPlacement().Stored()
+	internals.Of(o.Server).Watch(h.touch)
+	stored := internals.Of(o.Server).Stored()
 	if len(stored) > 0 {
 		h.starting = "the stored replicas of shards are being opened"
 	}
-	o.Server.InternalPlacement().SetHost(h)
+	internals.Of(o.Server).SetHost(h)
 	h.running.Go(func() {
 		h.openStored(ctx)
 		if len(stored) > 0 {
@@ -132,7 +133,7 @@ func (h *Host) wakeUp() {
 
 // Replica implements placement.Server.
 func (h *Host) Replica(id raft.GroupID) wire.PlacedReplica {
-	return h.options.Server.InternalPlacement().Replica(id)
+	return internals.Of(h.options.Server).Replica(id)
 }
 
 // Catalog returns this server's copy of the catalog, which may be out of date, or nil if the server has none.
@@ -242,5 +243,5 @@ func (h *Host) Close(timeout time.Duration) error {
 
 // timeout returns the maximum election timeout in force, which is longer on a slow network or disk.
 func (h *Host) timeout() time.Duration {
-	return max(h.configuredTimeout, h.options.Server.InternalPlacement().ElectionTimeout())
+	return max(h.configuredTimeout, internals.Of(h.options.Server).ElectionTimeout())
 }

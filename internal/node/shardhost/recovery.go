@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/internals"
 	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/internal/placement"
 	"github.com/oarlock/oarlock/internal/system/clock"
@@ -51,11 +52,11 @@ func (h *Host) seed(ctx context.Context, step placement.Step) error {
 	if !step.Seed.Copy {
 		from = 0
 	}
-	return h.options.Server.InternalPlacement().SeedAbove(ctx, o, step.Address, from, step.Seed.Time, step.At.Index)
+	return internals.Of(h.options.Server).SeedAbove(ctx, o, step.Address, from, step.Seed.Time, step.At.Index)
 }
 
 func (h *Host) retire(ctx context.Context, id raft.GroupID) error {
-	if err := h.options.Server.InternalPlacement().Retire(ctx, id); err != nil {
+	if err := internals.Of(h.options.Server).Retire(ctx, id); err != nil {
 		return err
 	}
 	h.noteFailure(id, placement.Retire, nil)

@@ -12,6 +12,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5"
 
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/internals"
 	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/internal/placement"
 	"github.com/oarlock/oarlock/raft"
@@ -52,7 +53,7 @@ func (h *Host) perform(ctx context.Context, step placement.Step) (err error) {
 	case placement.Propose:
 		err = h.propose(ctx, step.Command)
 	case placement.Activate:
-		err = s.InternalPlacement().Activate(ctx, step.Mark)
+		err = internals.Of(s).Activate(ctx, step.Mark)
 	}
 	if stopping.Err() != nil {
 		return err
@@ -116,7 +117,7 @@ const openersMax = 8
 // therefore open even while the catalog has no leader. It skips a group without a readable label: either the reconciler
 // opens it later, or it belongs to the application.
 func (h *Host) openStored(ctx context.Context) {
-	p := h.options.Server.InternalPlacement()
+	p := internals.Of(h.options.Server)
 	ids := make(chan raft.GroupID)
 	var openers sync.WaitGroup
 	open := func(id raft.GroupID) {
@@ -162,7 +163,7 @@ func (h *Host) shardLabels(ids []raft.GroupID) map[raft.GroupID]statemachine.Gro
 }
 
 func (h *Host) readLabel(id raft.GroupID) (info statemachine.GroupInfo, ok bool) {
-	label, err := h.options.Server.InternalPlacement().Label(id)
+	label, err := internals.Of(h.options.Server).Label(id)
 	ok = err == nil && label != nil && msgpack.Unmarshal(label, &info) == nil
 	return info, ok
 }
@@ -180,14 +181,14 @@ func (h *Host) open(id raft.GroupID, info statemachine.GroupInfo, founders []raf
 		if o.StateMachine, err = h.newMachine(id, h.withDir(info)); err != nil {
 			return err
 		}
-		if err := h.options.Server.InternalPlacement().Open(o, label); err != nil {
+		if err := internals.Of(h.options.Server).Open(o, label); err != nil {
 			return errors.Join(err, h.closeMachine(id))
 		}
 		return nil
 	}
 	machine := catalog.NewMachine(h.wakeUp)
 	o.StateMachine, o.Limits = machine, raft.GroupLimits{}
-	if err := h.options.Server.InternalPlacement().Open(o, label); err != nil {
+	if err := internals.Of(h.options.Server).Open(o, label); err != nil {
 		return err
 	}
 	h.catalog.Store(machine)
@@ -251,7 +252,7 @@ func (h *Host) closeMachine(id raft.GroupID) (err error) {
 // erase performs an Erase or Destroy step. It deletes the server's data of the replica first, so that the application's
 // storage is no longer in use, and then deletes that storage.
 func (h *Host) erase(ctx context.Context, step placement.Step) (err error) {
-	if p := h.options.Server.InternalPlacement(); step.Action == placement.Destroy {
+	if p := internals.Of(h.options.Server); step.Action == placement.Destroy {
 		err = p.Destroy(ctx, step.Group)
 	} else {
 		err = p.Erase(ctx, step.Group, step.At)
