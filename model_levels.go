@@ -8,6 +8,8 @@ import (
 // A model that gets no SetSchema runs inside another state machine, or without a server. This file chooses its level
 // (design/levels.md#a-wrapped-model).
 
+func init() { typed.ExecutesBelowLevel3 = apply.ExecutesBelowLevel3 }
+
 // followLevel gives such a model the level at which it executes an entry.
 func (m *modelMachine[S, C, R]) followLevel(entry Entry) {
 	level := entry.Level
