@@ -237,7 +237,7 @@ func (l *jobQueue) isRunning() bool {
 // two maximum election timeouts, one for the election and one to learn its result, and to half of CloseTimeout. The
 // wait ends at once if no server can take over.
 func (s *Server) transferBeforeClose(c *shutdownWaiter) {
-	s.shared.problems.set(stoppingProblem, errStopping)
+	s.shared.problems.beginStopping()
 	var left sync.WaitGroup
 	var timeout time.Duration
 	groups := s.sortedGroups()
@@ -248,7 +248,8 @@ func (s *Server) transferBeforeClose(c *shutdownWaiter) {
 	successorTimeout := s.options.CloseTimeout*3/4 - timeout
 	for _, g := range groups {
 		left.Add(1)
-		s.submitAdmin(g.id, adminRequest{kind: adminShutdown, successorTimeout: successorTimeout, done: waitGroupCompletion{&left}})
+		done := waitGroupCompletion{&left}
+		s.submitAdmin(g.id, done, func(in *inputs) { in.shutDown(successorTimeout, done) })
 	}
 	timer, stop := s.clock.NewTimer(successorTimeout + timeout)
 	defer stop()
@@ -266,17 +267,5 @@ type waitGroupCompletion struct{ wg *sync.WaitGroup }
 // Complete implements Completion.
 func (l waitGroupCompletion) Complete([]byte, error) { l.wg.Done() }
 
-// stoppingProblem names the status entry of a server that is closing but may still be serving as leader. The entry
-// keeps a tool that waits for a restart from mistaking the old process for the new one.
-const stoppingProblem = "stopping"
-
-var errStopping = errors.New("shutting down; if this server is the leader, it first tries to transfer leadership")
-
 // isStopping reports whether Close was called.
 func (s *Server) isStopping() bool { return s.shared.problems.isStopping() }
-
-func (t *problemSet) isStopping() bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.byName[stoppingProblem].err != nil
-}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server/internal/clients"
 )
 
 // Completion receives the outcome of a call started by one of the Submit methods. Complete is called exactly once, on
@@ -125,3 +126,14 @@ func claimAnswer(taken *uint32) bool { return atomic.CompareAndSwapUint32(taken,
 
 // errUnknownHung is the outcome of the proposals that wait for a hung state machine after its server has stepped down.
 var errUnknownHung = fmt.Errorf("%w: this server's state machine is unresponsive, and the server is no longer the leader", ErrUnknown)
+
+// hasCallerLeft reports whether nobody can receive the outcome of a proposal.
+func hasCallerLeft(done Completion) bool {
+	switch call := done.(type) {
+	case *blockingCall:
+		return call.isAbandoned.Load()
+	case *clients.Call:
+		return call.Caller().HasLeft()
+	}
+	return false
+}

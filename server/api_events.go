@@ -275,7 +275,6 @@ func (s *Server) wrapLoggers() {
 	o := &s.options
 	o.Logger, s.logQueue = logqueue.Wrap(o.Logger)
 	o.TraceLogger = logqueue.Of(o.Logger).Wrap(o.TraceLogger)
-	s.shared.logger = s.withServerID(o.Logger)
 }
 
 // withServerID returns a logger that adds the server's id to each line. It returns nil if log is nil.
@@ -283,7 +282,7 @@ func (s *Server) withServerID(log *slog.Logger) *slog.Logger {
 	if log == nil {
 		return nil
 	}
-	return log.With("server", uint64(s.shared.identity.Server))
+	return log.With("server", uint64(s.shared.Identity().Server))
 }
 
 func (s *Server) startLogger() {

@@ -87,16 +87,14 @@ func (s *Server) closeGroup(ctx context.Context, g *group) (last GroupStatus, er
 	s.unopened.set(g.id, last.Born && !last.Removed)
 	s.groups.remove(g)
 	s.setPeers(g, nil)
-	s.shared.problems.clearGroup(g.id)
-	s.shared.notes.clearGroup(g.id)
-	s.shared.obstacles.set(g.id, obstacleNone)
+	s.shared.forgetClosed(g.id)
 	return last, nil
 }
 
 // transferBeforeStop gives a leader two election timeouts to transfer leadership. The group is closed in any case.
 func (s *Server) transferBeforeStop(ctx context.Context, g *group) {
 	left := make(barrierCompletion, 1)
-	s.submitAdmin(g.id, adminRequest{kind: adminShutdown, done: left})
+	s.submitAdmin(g.id, left, func(in *inputs) { in.shutDown(0, left) })
 	timer, stop := s.clock.NewTimer(2 * g.replica.electionTimeout())
 	defer stop()
 	select {

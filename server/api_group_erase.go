@@ -58,12 +58,11 @@ func (s *Server) eraseGroup(ctx context.Context, id raft.GroupID) error {
 
 // noteErasure records the outcome of erasing a stored group, and returns its error.
 func (s *Server) noteErasure(id raft.GroupID, err error) error {
-	if failure := new(logFailure); errors.As(err, &failure) || errors.Is(err, persistentlog.ErrDamaged) {
+	if s.shared.finishErasure(id, err) {
 		s.stopAfterStoreFailure(err)
 	}
 	if err == nil {
 		s.unopened.set(id, false)
-		s.shared.obstacles.set(id, obstacleNone)
 		s.awaited.set(id, false, s.clock.Now())
 	}
 	return err
@@ -206,4 +205,13 @@ func removeAllSnapshots(snapshots persistentlog.Snapshots, id raft.GroupID) erro
 		return err
 	}
 	return removeSnapshots(snapshots, id, func(raft.SnapshotMeta) bool { return true })
+}
+
+// finishErasure takes the outcome of erasing a stored group, and reports whether the log must not be used any more.
+func (s *shared) finishErasure(id raft.GroupID, err error) (storeFailed bool) {
+	if err == nil {
+		s.obstacles.set(id, obstacleNone)
+	}
+	failure := new(logFailure)
+	return errors.As(err, &failure) || errors.Is(err, persistentlog.ErrDamaged)
 }

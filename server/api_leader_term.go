@@ -10,7 +10,7 @@ import (
 // not wait for a running turn, so it is cheap enough for every proposal.
 func (p placement) LeaderTerm(id raft.GroupID) raft.Term {
 	if g := p.s.group(id); g != nil {
-		return raft.Term(g.replica.leaderTerm.Load())
+		return g.replica.leaderTerm()
 	}
 	return 0
 }

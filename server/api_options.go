@@ -206,19 +206,7 @@ func (c systemClock) NewTimer(d time.Duration) (<-chan time.Time, func() bool) {
 }
 
 func (o Options) withDefaults() Options {
-	o.CommandBytesMax = cmp.Or(o.CommandBytesMax, 2<<20)
-	o.BlockBytesMax = cmp.Or(o.BlockBytesMax, 4<<20)
-	o.FrameBytesMax = cmp.Or(o.FrameBytesMax, 8<<20)
-	o.InflightBytesMax = cmp.Or(o.InflightBytesMax, 16<<20)
-	o.InflightMessagesMax = cmp.Or(o.InflightMessagesMax, 256)
-	o.TailBytesMax = cmp.Or(o.TailBytesMax, 8<<20)
-	for _, each := range []*int{&o.InboxBytesMax, &o.UncommittedBytesMax, &o.UnappliedBytesMax} {
-		*each = cmp.Or(*each, 64<<20)
-	}
-	for _, all := range []*int{&o.InboxServerBytesMax, &o.UncommittedServerBytesMax, &o.UnappliedServerBytesMax} {
-		*all = cmp.Or(*all, 256<<20)
-	}
-	o.WaitersMax = cmp.Or(o.WaitersMax, 100_000)
+	o.CommandBytesMax = o.replicaConfig().CommandBytesMax
 	o.CloseTimeout = cmp.Or(o.CloseTimeout, 10*time.Second)
 	o.SlowApplyMin = cmp.Or(o.SlowApplyMin, 250*time.Millisecond)
 	if o.Witness {
@@ -227,50 +215,16 @@ func (o Options) withDefaults() Options {
 	return o
 }
 
-// frameOverhead is the space in a frame for everything except the blocks of an append request.
-const frameOverhead = 4 << 10
-
-// entryOverhead is the maximum size that the session id, sequence number, floor and two length fields add to a command.
-const entryOverhead = 48
-
 // Validate returns an error for the first missing component, invalid setting or pair of conflicting settings.
 func (o Options) Validate() error {
-	switch {
-	case o.Log == nil:
-		return errors.New("server: Options.Log is missing: set it to a log, such as one from seglog.Open")
-	case o.Snapshots == nil:
-		return errors.New("server: Options.Snapshots is missing: use persistentlog.OpenFiles")
-	case o.Transport == nil:
-		return errors.New("server: Options.Transport is missing")
+	c := o.replicaConfig()
+	if err := c.validate(); err != nil {
+		return err
 	}
 	o = o.withDefaults()
-	type pair struct {
-		small string
-		a     int
-		large string
-		b     int
-	}
-	for _, p := range []pair{
-		{"CommandBytesMax with its header", o.CommandBytesMax + entryOverhead + raft.BlockHeaderSize, "BlockBytesMax", o.BlockBytesMax},
-		{"BlockBytesMax with its header", o.BlockBytesMax + frameOverhead, "FrameBytesMax", o.FrameBytesMax},
-		{"FrameBytesMax", o.FrameBytesMax, "InflightBytesMax", o.InflightBytesMax},
-		{"InflightBytesMax", o.InflightBytesMax, "UncommittedBytesMax", o.UncommittedBytesMax},
-		{"BlockBytesMax", o.BlockBytesMax, "InboxBytesMax", o.InboxBytesMax},
-		{"BlockBytesMax", o.BlockBytesMax, "UnappliedBytesMax", o.UnappliedBytesMax},
-		{"InboxBytesMax", o.InboxBytesMax, "InboxServerBytesMax", o.InboxServerBytesMax},
-		{"UncommittedBytesMax", o.UncommittedBytesMax, "UncommittedServerBytesMax", o.UncommittedServerBytesMax},
-		{"UnappliedBytesMax", o.UnappliedBytesMax, "UnappliedServerBytesMax", o.UnappliedServerBytesMax},
-	} {
-		if p.a < 0 || p.b < 0 {
-			return fmt.Errorf("server: %s (%d) and %s (%d) must not be negative", p.small, p.a, p.large, p.b)
-		}
-		if p.a > p.b {
-			return fmt.Errorf("server: %s (%d) must be at most %s (%d)", p.small, p.a, p.large, p.b)
-		}
-	}
-	if o.InflightMessagesMax < 1 || o.TailBytesMax < 0 || o.Workers < 0 || o.CloseTimeout < 0 {
+	if c.InflightMessagesMax < 1 || c.TailBytesMax < 0 || o.Workers < 0 || o.CloseTimeout < 0 {
 		return fmt.Errorf("server: InflightMessagesMax (%d) must be positive; TailBytesMax (%d), Workers (%d) and CloseTimeout (%v) must not be negative",
-			o.InflightMessagesMax, o.TailBytesMax, o.Workers, o.CloseTimeout)
+			c.InflightMessagesMax, c.TailBytesMax, o.Workers, o.CloseTimeout)
 	}
 	if err := o.Profile.Validate(); err != nil {
 		return fmt.Errorf("server: Options.Profile: %w", err)
@@ -282,7 +236,7 @@ func (o Options) Validate() error {
 		return fmt.Errorf("server: Options.Profile has the mark %q, but Options.Witness is %t: a witness needs no mark, and cannot be a spare",
 			o.Profile.Mark, o.Witness)
 	}
-	if o.WaitersMax < 0 {
+	if c.WaitersMax < 0 {
 		return fmt.Errorf("server: WaitersMax (%d) must not be negative", o.WaitersMax)
 	}
 	if err := o.Clients.Validate(); err != nil {
@@ -341,4 +295,32 @@ func (g GroupOptions) validate(isWitness bool) error {
 		return fmt.Errorf("server: group %d: SessionExpiryNanos (%d) must not be negative and ResultBytesMax (%d) must be below 2 GiB", g.ID, g.Limits.SessionExpiryNanos, g.Limits.ResultBytesMax)
 	}
 	return nil
+}
+
+// replicaConfig returns the settings that replicas need, with their defaults.
+func (o Options) replicaConfig() config {
+	return config{
+		Log:                       o.Log,
+		Snapshots:                 o.Snapshots,
+		Transport:                 o.Transport,
+		Addresses:                 o.Addresses,
+		Witness:                   o.Witness,
+		Answering:                 o.Answering,
+		Seed:                      o.Seed,
+		runID:                     o.runID,
+		processBuild:              o.processBuild,
+		CommandBytesMax:           o.CommandBytesMax,
+		BlockBytesMax:             o.BlockBytesMax,
+		FrameBytesMax:             o.FrameBytesMax,
+		InflightBytesMax:          o.InflightBytesMax,
+		InflightMessagesMax:       o.InflightMessagesMax,
+		TailBytesMax:              o.TailBytesMax,
+		InboxBytesMax:             o.InboxBytesMax,
+		InboxServerBytesMax:       o.InboxServerBytesMax,
+		UncommittedBytesMax:       o.UncommittedBytesMax,
+		UncommittedServerBytesMax: o.UncommittedServerBytesMax,
+		UnappliedBytesMax:         o.UnappliedBytesMax,
+		UnappliedServerBytesMax:   o.UnappliedServerBytesMax,
+		WaitersMax:                o.WaitersMax,
+	}.withDefaults()
 }

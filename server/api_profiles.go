@@ -37,7 +37,7 @@ func (s *Server) clientProfiles(groups []wire.ClientGroup) (list []wire.ClientPr
 	if !s.shared.profiles.Any() {
 		return nil
 	}
-	found, self := make(map[raft.ServerID]Profile), s.shared.identity
+	found, self := make(map[raft.ServerID]Profile), s.shared.Identity()
 	for _, g := range groups {
 		maps.Copy(found, s.Profiles(raft.GroupID(g.Group)))
 	}

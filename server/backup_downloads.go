@@ -119,11 +119,7 @@ func (s *Server) submitDownload(
 // takeBackupSnapshot is like TakeSnapshot, but the snapshot can be paced.
 func (g *group) takeBackupSnapshot(paced bool) error {
 	taken := make(barrierCompletion, 1)
-	var done Completion = taken
-	if paced {
-		done = pacedCall{taken}
-	}
-	if err := g.inbox.addSnapshotRequest(done); err != nil {
+	if err := g.inbox.addSnapshotRequest(forBackup(taken, paced)); err != nil {
 		return err
 	}
 	g.wake()
@@ -160,7 +156,7 @@ func (s *Server) beginBackup(group raft.GroupID, history, paced bool, watch *bac
 		if err == nil {
 			return b, nil
 		}
-		mayLackSnapshot := g.replica.snapshotsOnDemand() || g.replica.replayFrom() != 0
+		mayLackSnapshot := g.replica.mayLackHistoryBase()
 		if !errors.Is(err, errNoBackupSnapshot) || !mayLackSnapshot {
 			return nil, fmt.Errorf("%w: %w", ErrBackup, err)
 		}
@@ -223,7 +219,7 @@ func (s *Server) beginHistoryBackup(g *group, last raft.Index, began time.Time) 
 		}
 	}()
 	var base raft.SnapshotMeta
-	if base, b.file, err = g.openHistoryBase(b.hold, last); err != nil {
+	if base, b.file, err = g.replica.openHistoryBase(b.hold, last); err != nil {
 		return nil, err
 	}
 	b.next, b.last = base.Index+1, max(last, base.Index)
@@ -242,7 +238,7 @@ func (s *Server) writeBackupHeader(b *openBackup, meta raft.SnapshotMeta, moment
 	if err != nil {
 		return err
 	}
-	id := s.shared.identity
+	id := s.shared.Identity()
 	info := backup.Info{Cluster: id.Cluster, Server: id.Server, Taken: b.began, Snapshot: meta, Last: b.last, Moments: moments}
 	info.Application, info.Version = apply.Application(g.replica.options.StateMachine)
 	info.Unnamed, info.History = info.Application == "", g.status().History

@@ -85,25 +85,25 @@ func (l *logRetention) isLogHeld() bool {
 // openHistoryBase opens the snapshot at which a backup with history starts: the oldest usable one that the retained log
 // follows without a gap. If the log starts at index 1, it returns the empty state and no file. A snapshot is usable only
 // if this program can execute the entries after it, up to the given last index.
-func (g *group) openHistoryBase(h *logHold, last raft.Index) (meta raft.SnapshotMeta, file io.ReadCloser, err error) {
-	o := &g.s.options
-	newest := g.status().Snapshot
+func (v *replicaView) openHistoryBase(h *logHold, last raft.Index) (meta raft.SnapshotMeta, file io.ReadCloser, err error) {
+	o := &v.core.shared.options
+	newest := v.status().Snapshot
 	checkBase := func(base raft.SnapshotMeta) error {
-		if base.Index < g.replica.replayFrom() {
+		if base.Index < v.replayFrom() {
 			return errStateReplaced
 		}
-		if err := g.replica.applier.CheckHistory(base, last); err != nil {
+		if err := v.applier.CheckHistory(base, last); err != nil {
 			return err
 		}
 		// Check only up to the newest snapshot, so that some base always passes.
-		return g.replica.applier.CheckNoRetiredItems(base, min(last, newest))
+		return v.applier.CheckNoRetiredItems(base, min(last, newest))
 	}
 	if h.first == 1 && checkBase(raft.SnapshotMeta{}) == nil {
-		loaded, err := o.Log.Load(g.id)
-		return restore.EmptyState(g.id, loaded.Birth), nil, err
+		loaded, err := o.Log.Load(v.options.ID)
+		return restore.EmptyState(v.options.ID, loaded.Birth), nil, err
 	}
-	first := g.logScanner().first
-	list, refused := o.Snapshots.List(g.id)
+	first := v.logState().first
+	list, refused := o.Snapshots.List(v.options.ID)
 	for k, meta := range slices.Backward(list) {
 		// Skip a snapshot if the entries after it are deleted or about to be. Unless h.exact is set, a running compaction
 		// never passes the newest snapshotsKept snapshots, so h.first does not apply to them.
@@ -111,16 +111,16 @@ func (g *group) openHistoryBase(h *logHold, last raft.Index) (meta raft.Snapshot
 		aboutToLoseLog := compactionMayPass && meta.Index+1 < h.first
 		lacksLog := meta.Index+1 < first || aboutToLoseLog
 		// The log always follows the newest snapshot, except with snapshots on demand.
-		alwaysHasLog := k == 0 && !g.replica.snapshotsOnDemand()
+		alwaysHasLog := k == 0 && !v.core.snapshots.onDemand()
 		if lacksLog && !alwaysHasLog {
 			continue
 		}
-		err := g.replica.checkServable(meta.Index)
+		err := v.checkServable(meta.Index)
 		if err == nil {
 			err = checkBase(meta)
 		}
 		if err == nil && k >= snapshotsKept { // verify an older snapshot: nothing else reads it, so damage could go unnoticed
-			err = apply.VerifySnapshot(g.replica.ctx, o.Snapshots, meta)
+			err = apply.VerifySnapshot(v.ctx, o.Snapshots, meta)
 		}
 		if err == nil {
 			if file, err = o.Snapshots.Open(meta, 0); err == nil {

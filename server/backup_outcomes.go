@@ -23,7 +23,7 @@ type backupDrops struct {
 // droppedData is what the latest restore or rollback of a group has left out.
 type droppedData struct {
 	elements map[string]uint64 // by field; see apply.Applier.DroppedFromBackup
-	at       time.Time
+	at       time.Duration
 }
 
 // restoreReports returns the RestoreReports and RestoredFrom of a status.
@@ -31,14 +31,15 @@ func (s *Server) restoreReports() (reports []string, source string) {
 	if t, ok := s.options.Transport.(interface{ RestoreReports() ([]string, string) }); ok { // See package internal/node.
 		reports, source = t.RestoreReports()
 	}
-	return append(reports, s.shared.drops.describe()...), source
+	return append(reports, s.shared.describeDrops(s.clock.Now())...), source
 }
 
-// describe names each field once, however many shards drop it.
-func (o *backupDrops) describe() (reports []string) {
+// describeDrops names each field that a restore or a rollback has left out. It names it once, however many shards drop it.
+func (s *shared) describeDrops(now time.Duration) (reports []string) {
+	o := &s.drops
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	isOld := func(_ raft.GroupID, d droppedData) bool { return time.Since(d.at) > restore.ReportLifetime }
+	isOld := func(_ raft.GroupID, d droppedData) bool { return now-d.at > restore.ReportLifetime }
 	maps.DeleteFunc(o.dropped, isOld)
 	maps.DeleteFunc(o.replayed, isOld) // The replica may have stopped during the upload.
 	elements, groups := map[string]uint64{}, map[string][]raft.GroupID{}
@@ -58,7 +59,7 @@ func (o *backupDrops) describe() (reports []string) {
 }
 
 // set replaces a group's entry in one of the two maps.
-func (o *backupDrops) set(in *map[raft.GroupID]droppedData, group raft.GroupID, elements map[string]uint64) {
+func (o *backupDrops) set(in *map[raft.GroupID]droppedData, group raft.GroupID, elements map[string]uint64, now time.Duration) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	delete(*in, group)
@@ -68,18 +69,18 @@ func (o *backupDrops) set(in *map[raft.GroupID]droppedData, group raft.GroupID, 
 	if *in == nil {
 		*in = make(map[raft.GroupID]droppedData)
 	}
-	(*in)[group] = droppedData{elements, time.Now()}
+	(*in)[group] = droppedData{elements, now}
 }
 
 // reportReplayedData reports what the rollback of the open upload will lose. nil ends that report.
 func (r *replica) reportReplayedData(elements map[string]uint64) {
-	r.shared.drops.set(&r.shared.drops.replayed, r.group.ID, elements)
+	r.shared.drops.set(&r.shared.drops.replayed, r.group.ID, elements, r.now)
 }
 
 // reportDroppedData reports what a backup has lost, in place of the report about the group's previous backup.
 func (r *replica) reportDroppedData(elements map[string]uint64) {
 	group := r.group.ID
-	r.shared.drops.set(&r.shared.drops.dropped, group, elements)
+	r.shared.drops.set(&r.shared.drops.dropped, group, elements, r.now)
 	for _, field := range slices.Sorted(maps.Keys(elements)) {
 		r.shared.logInfo(restore.ReportLogMessage, "report", restore.DescribeDroppedData(field, elements[field], []raft.GroupID{group}))
 	}

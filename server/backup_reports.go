@@ -172,19 +172,19 @@ func (l *lastBackup) receive(from *raft.Message, body []byte) error {
 }
 
 // recordBackup stores a client's report of a backup.
-func (s *Server) recordBackup(group raft.GroupID, m backupMark) (err error) {
+func (s *Server) recordBackup(group raft.GroupID, last raft.Index, unixNanos int64, lagMax time.Duration) (err error) {
 	defer panics.Recover(func() string { return "record a backup" }, &err)
 	g, err := s.findGroup(group)
 	if err != nil {
 		return err
 	}
 	// Refuse an index beyond the log. If the log never reached that index, all later backups would count as older.
-	if next := g.status().Next; m.Index >= next {
-		g.replica.noteBackupAhead(m.Index)
+	if next := g.status().Next; last >= next {
+		g.replica.noteBackupAhead(last)
 		g.requestTurn()
-		return fmt.Errorf("%w: the backup ends at entry %d, but this server's log ends at entry %d", ErrBackup, m.Index, next-1)
+		return fmt.Errorf("%w: the backup ends at entry %d, but this server's log ends at entry %d", ErrBackup, last, next-1)
 	}
-	if err := g.replica.storeLastBackup(m); err != nil {
+	if err := g.replica.storeLastBackup(last, unixNanos, lagMax); err != nil {
 		return fmt.Errorf("%w: %w", ErrBackup, err)
 	}
 	if g.quiet.Load() {
@@ -193,19 +193,21 @@ func (s *Server) recordBackup(group raft.GroupID, m backupMark) (err error) {
 	return nil
 }
 
+// isArchived reports whether some replica has had a report from an archiver.
+func (s *shared) isArchived() bool { return s.archived.Load() }
+
 // archiveNotes returns a note if the archiver's report is overdue for any group that this server leads. Only a leader
 // judges, because a server that is cut off receives no reports, and the times in them come from a leader's clock.
 func (s *Server) archiveNotes() []string {
-	if !s.shared.archived.Load() {
+	if !s.shared.isArchived() {
 		return nil
 	}
 	now := time.Unix(0, s.wallTime())
 	var behind []raft.GroupID
 	oldest := now
 	for _, g := range s.sortedGroups() {
-		m := g.replica.lastBackupMark()
-		at := time.Unix(0, m.Time)
-		if m.LagMax == 0 || now.Sub(at) <= m.LagMax || g.status().Role != raft.RoleLeader {
+		at, lagMax := g.replica.lastBackup()
+		if lagMax == 0 || now.Sub(at) <= lagMax || g.status().Role != raft.RoleLeader {
 			continue
 		}
 		behind = append(behind, g.id)

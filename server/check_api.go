@@ -85,7 +85,7 @@ func (s *Server) Check(ctx context.Context, group raft.GroupID, action CheckActi
 
 // SubmitCheck is the asynchronous form of Check. Use ParseCheck to decode the result passed to done.
 func (s *Server) SubmitCheck(group raft.GroupID, action CheckAction, done Completion) {
-	s.submitAdmin(group, adminRequest{kind: adminCheck, check: action, done: done})
+	s.submitAdmin(group, done, func(in *inputs) { in.Check(action, done) })
 }
 
 // ReleaseQuarantine makes this server's replica serve again, although its state differs. The replica is not quarantined
@@ -99,7 +99,7 @@ func (s *Server) ReleaseQuarantine(ctx context.Context, group raft.GroupID) erro
 
 // SubmitRelease is the asynchronous form of ReleaseQuarantine. There is no result to decode.
 func (s *Server) SubmitRelease(group raft.GroupID, done Completion) {
-	s.submitAdmin(group, adminRequest{kind: adminRelease, done: done})
+	s.submitAdmin(group, done, func(in *inputs) { in.ReleaseQuarantine(done) })
 }
 
 // ReplaceState replaces the state of this server's replica with the leader's. The server first saves the old state and
@@ -115,7 +115,7 @@ func (s *Server) ReplaceState(ctx context.Context, group raft.GroupID, force boo
 
 // SubmitReplace is the asynchronous form of ReplaceState. Use ParseReplacement to decode the result passed to done.
 func (s *Server) SubmitReplace(group raft.GroupID, force bool, done Completion) {
-	s.submitAdmin(group, adminRequest{kind: adminReplace, force: force, done: done})
+	s.submitAdmin(group, done, func(in *inputs) { in.ReplaceState(force, done) })
 }
 
 // ParseCheck decodes the result of SubmitCheck. If decoding fails, the error matches ErrMalformed.

@@ -369,12 +369,12 @@ func (c *logComparison) withChain(entry raft.Mark, use func(chain uint64)) {
 		return
 	}
 	c.reads++
-	options, group := &r.shared.options, r.group.ID
+	s, group := r.shared, r.group.ID
 	var stored raft.SnapshotMeta
 	r.addJob(&funcJob{
 		what: "read a chain hash", lane: queueFill,
 		run: func() (err error) {
-			stored, err = readEntryMeta(options, group, entry.Index)
+			stored, err = s.readEntryMeta(group, entry.Index)
 			return err
 		},
 		then: func(_ time.Duration, j *funcJob) {

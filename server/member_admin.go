@@ -60,25 +60,25 @@ func (s *Server) StepDown(ctx context.Context, group raft.GroupID) error {
 // SubmitChange is the asynchronous form of ChangeMembership. Use ParseMembership to decode the result passed to done.
 func (s *Server) SubmitChange(group raft.GroupID, change raft.MembershipChange, done Completion) {
 	change.Changes = slices.Clone(change.Changes)
-	s.submitAdmin(group, adminRequest{kind: adminChange, change: change, done: done})
+	s.submitAdmin(group, done, func(in *inputs) { in.ChangeMembership(change, done) })
 }
 
 // SubmitPlan is the asynchronous form of PlanMembership. Use ParsePlan to decode the result passed to done.
 func (s *Server) SubmitPlan(group raft.GroupID, change raft.MembershipChange, done Completion) {
 	change.Changes = slices.Clone(change.Changes)
-	s.submitAdmin(group, adminRequest{kind: adminPlan, change: change, done: done})
+	s.submitAdmin(group, done, func(in *inputs) { in.PlanMembership(change, done) })
 }
 
 // SubmitTransfer is the asynchronous form of TransferLeadership. There is no result to decode: check only the error
 // passed to done.
 func (s *Server) SubmitTransfer(group raft.GroupID, to raft.ServerID, done Completion) {
-	s.submitAdmin(group, adminRequest{kind: adminTransfer, target: to, done: done})
+	s.submitAdmin(group, done, func(in *inputs) { in.TransferLeadership(to, done) })
 }
 
 // SubmitStepDown is the asynchronous form of StepDown. There is no result to decode: check only the error passed to
 // done.
 func (s *Server) SubmitStepDown(group raft.GroupID, done Completion) {
-	s.submitAdmin(group, adminRequest{kind: adminStepDown, done: done})
+	s.submitAdmin(group, done, func(in *inputs) { in.StepDown(done) })
 }
 
 // SubmitMembers is the asynchronous form of Members. Use ParseMembership to decode the result passed to done.
@@ -111,13 +111,14 @@ func (m membersCompletion) Complete(_ []byte, err error) {
 	m.done.Complete(result, err)
 }
 
-func (s *Server) submitAdmin(group raft.GroupID, o adminRequest) {
+// submitAdmin queues the admin request that add makes, or fails done.
+func (s *Server) submitAdmin(group raft.GroupID, done Completion, add func(*inputs)) {
 	g, err := s.findGroup(group)
 	if err == nil {
-		err = g.inbox.addAdmin(o)
+		err = g.inbox.addAdmin(add)
 	}
 	if err != nil {
-		o.done.Complete(nil, err)
+		done.Complete(nil, err)
 		return
 	}
 	g.wake()
@@ -181,8 +182,14 @@ func (in *inputs) StepDown(done Completion) {
 	in.adminRequests = append(in.adminRequests, adminRequest{kind: adminStepDown, done: done})
 }
 
-// addAdmin queues an admin request. These requests are few, so they do not count towards the size limits.
-func (b *inbox) addAdmin(o adminRequest) error {
+// shutDown queues the transfer of leadership that precedes a stop. A successorTimeout of zero means one election timeout.
+func (in *inputs) shutDown(successorTimeout time.Duration, done Completion) {
+	in.adminRequests = append(in.adminRequests, adminRequest{kind: adminShutdown, successorTimeout: successorTimeout, done: done})
+}
+
+// addAdmin queues the admin request that add makes with one call. These requests are few, so they do not count towards the
+// size limits.
+func (b *inbox) addAdmin(add func(*inputs)) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	switch {
@@ -191,7 +198,7 @@ func (b *inbox) addAdmin(o adminRequest) error {
 	case len(b.pending.adminRequests) >= adminRequestsMax:
 		return fmt.Errorf("%w: too many pending admin requests for this group (%d); try again later", ErrBusy, len(b.pending.adminRequests))
 	}
-	b.pending.adminRequests = append(b.pending.adminRequests, o)
+	add(b.pending)
 	return nil
 }
 

@@ -19,7 +19,7 @@ func (p placement) TakeBootstrapPermission() bool { return p.s.bootstrapPermitte
 func (s *Server) submitInvitation(body []byte, done Completion) {
 	var invitation wire.Invitation
 	err := wire.DecodeClientValue(bytes.Clone(body), &invitation)
-	switch own := s.shared.identity; {
+	switch own := s.shared.Identity(); {
 	case err != nil:
 		done.Complete(nil, err)
 	case !bytes.Equal(invitation.Cluster, own.Cluster[:]) || invitation.Server != uint64(own.Server):

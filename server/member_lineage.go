@@ -185,13 +185,8 @@ func (s *Server) saveLineagesAfterStop(until time.Duration) {
 		if left == 0 || s.clock.Now()+needed >= until {
 			return
 		}
-		record, isDue := g.replica.unsavedLineage()
-		if !isDue {
-			continue
-		}
-		left--
-		if err := lineage.Write(s.shared.records(), g.id, record); err != nil && s.shared.logger != nil {
-			s.shared.logger.Warn(unsavedLineageError(err).Error(), "group", uint64(g.id))
+		if g.replica.saveLineage() {
+			left--
 		}
 	}
 }

@@ -24,7 +24,7 @@ func newFollower(t *testing.T) *replica {
 	log := memlog.New(persistentlog.Identity{Cluster: raft.ClusterID{1}, Server: 1, Store: raft.StoreID{1}})
 	bootstrap := raft.Birth{Membership: raft.Membership{Voters: votersOf(1, 2, 3)}, Complete: true}
 	require.NoError(t, log.Save([]persistentlog.Update{{Group: 1, Birth: &bootstrap, Hard: &raft.HardState{Term: 1}}}))
-	shared, err := newShared(Options{Log: log, Snapshots: stub{}, Transport: stub{}})
+	shared, err := newShared(config{Log: log, Snapshots: stub{}, Transport: stub{}})
 	require.NoError(t, err)
 	r, err := newReplica(shared, GroupOptions{ID: 1, StateMachine: stub{}, Founders: votersOf(1, 2, 3)}, time.Hour)
 	require.NoError(t, err)

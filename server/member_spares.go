@@ -87,7 +87,7 @@ func (s *Server) checkVoters(previous map[raft.GroupID]voterWatch) map[raft.Grou
 // replaceDeadVoter requests the change that replaces a dead voter, if one is due. It takes the path of an operator's request.
 func (s *Server) replaceDeadVoter(w *voterWatch, leader *raft.Status) {
 	state := s.shared.catalogCopy()
-	awaitsCatalog := state == nil && s.shared.hasCatalog.Load() // Only the catalog shows a pause.
+	awaitsCatalog := state == nil && s.shared.catalogOwns(wire.CatalogGroup) // Only the catalog shows a pause.
 	if leader.Membership.Changing() || awaitsCatalog {
 		return
 	}

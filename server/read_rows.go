@@ -1,25 +1,13 @@
 package server
 
 import (
-	"sync"
-	"time"
-
-	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
 // readMachine calls read in the apply queue, and then done with its error. If the replica stops first, it calls only done.
-// No failure stops the replica, because read changes nothing.
 func (g *group) readMachine(what string, read func() error, done func(error)) {
-	var once sync.Once
-	j := &funcJob{what: what, lane: queueApply, then: func(time.Duration, *funcJob) {}}
-	j.run = func() error {
-		once.Do(func() { done(read()) })
-		return nil
-	}
-	j.abandon = func() { once.Do(func() { done(apply.StoppedError(j.err)) }) }
-	g.applyQueue.push(j)
+	g.applyQueue.push(newReadJob(what, read, done))
 }
 
 // submitRows serves the method rows. Its barrier makes the read linearizable, and fails on a replica that serves no reads.

@@ -51,7 +51,7 @@ func (b *inbox) joinSharedRead() (_ *sharedRead, wake bool, err error) {
 // CountRead counts a linearizable read that the server does not see, because it shares another's query.
 func (p placement) CountRead(id raft.GroupID) {
 	if g := p.s.group(id); g != nil {
-		g.replica.readCounts.levels[raft.Linearizable].Add(1)
+		g.replica.countRead()
 	}
 }
 

@@ -35,22 +35,27 @@ func (in *inputs) releaseBuffers() {
 	releaseBuffer(&in.adminRequests)
 }
 
-// releaseIdleMemory frees the unused buffers of w, the inbox and the apply queue. It runs after each turn of a quiet
+// releaseBuffers frees the unused buffers of w, the inbox and the apply queue. It runs after each turn of a quiet
 // replica, once the work in w has been started.
-func (g *group) releaseIdleMemory(w *work) {
+func (v *replicaView) releaseBuffers() {
+	w := &v.core.work
 	w.reset()
 	releaseBuffer(&w.Sends)
 	releaseBuffer(&w.Jobs)
 	releaseBuffer(&w.Events)
 
-	b := g.inbox
+	b := v.inbox
 	b.mu.Lock()
 	b.pending.releaseBuffers()
 	b.spare.releaseBuffers()
 	b.dropStartedReads()
 	releaseBuffer(&b.localReads)
 	b.mu.Unlock()
+}
 
+// releaseIdleMemory frees the buffers of a quiet group after a turn.
+func (g *group) releaseIdleMemory() {
+	g.replica.releaseBuffers()
 	l := &g.applyQueue
 	l.mu.Lock()
 	defer l.mu.Unlock()

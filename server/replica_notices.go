@@ -108,10 +108,10 @@ func (s *Server) handleNotice(m *raft.Message) bool {
 		return false
 	}
 	if len(m.Notice) > 0 {
-		s.shared.mayDropNotices.Store(false)
+		s.shared.noteNotice()
 	}
 	handle := serverNotices[topicOf(m)]
-	if handle != nil && m.To == s.shared.identity.Server {
+	if handle != nil && m.To == s.shared.Identity().Server {
 		if err := handle(s, m); err != nil {
 			s.hub.publish([]Event{droppedNotice(m, err)})
 		}

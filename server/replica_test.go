@@ -28,7 +28,7 @@ type stub struct {
 
 func newTestReplica(t *testing.T) *replica {
 	log := memlog.New(persistentlog.Identity{Cluster: raft.ClusterID{1}, Server: 1, Store: raft.StoreID{1}})
-	shared, err := newShared(Options{Log: log, Snapshots: stub{}, Transport: stub{}})
+	shared, err := newShared(config{Log: log, Snapshots: stub{}, Transport: stub{}})
 	require.NoError(t, err)
 	r, err := newReplica(shared, GroupOptions{ID: 1, StateMachine: stub{}, Founders: []raft.Member{{ID: 1, Address: "one"}}}, time.Hour)
 	require.NoError(t, err)

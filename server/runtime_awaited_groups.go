@@ -30,7 +30,7 @@ func (a *awaitedGroups) set(id raft.GroupID, awaited bool, now time.Duration) {
 // checkOpened returns a temporary error if the server expects its application to open the group soon.
 func (s *Server) checkOpened(id raft.GroupID) error {
 	if s.group(id) == nil && s.awaited.ids.has(id) && int64(s.clock.Now()) < s.awaited.until.Load() {
-		return fmt.Errorf("%w: server %d has just started, and has not opened group %d yet", ErrNotReady, s.shared.identity.Server, id)
+		return fmt.Errorf("%w: server %d has just started, and has not opened group %d yet", ErrNotReady, s.shared.Identity().Server, id)
 	}
 	return nil
 }

@@ -98,7 +98,7 @@ func (s *Server) abandonStalledGroups(now time.Duration) {
 		case seen.since == 0 || turns != seen.turns:
 			b.watched[g] = watchedTurn{turns: turns, since: now}
 		case now-seen.since >= g.replica.options.ElectionTimeoutMin:
-			s.shared.links.Abandon(g.id)
+			s.shared.abandonLinks(g.id)
 			delete(b.watched, g)
 		}
 	}
@@ -176,3 +176,6 @@ func (s *shared) DueGroups() []raft.GroupID { return s.links.TakeDue() }
 
 // MessagesLost reports that messages to a server were lost. Use it instead of Inputs.Unreachable while LinksActive is true.
 func (s *shared) MessagesLost(to raft.Member) { s.links.Lost(links.Peer{ID: to.ID, Store: to.Store}) }
+
+// abandonLinks makes the beats stop vouching for a quiet group whose turn is overdue.
+func (s *shared) abandonLinks(id raft.GroupID) { s.links.Abandon(id) }

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/apply"
-	"github.com/oarlock/oarlock/internal/system/prefetch"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -22,7 +21,6 @@ type group struct {
 	quiet          atomic.Bool // the replica was quiet after its last turn
 	spaceTold      spaceLevel  // the disk space level last sent to the replica; used only by spaceMonitor
 	turns          atomic.Uint64
-	lazy           lazyInputs
 	callers        concurrencyTracker
 	replica        replicaView
 	applyQueue     jobQueue
@@ -107,8 +105,7 @@ func (g *group) runInline() {
 // itself, which avoids a wake-up. With concurrent callers a worker runs it, so that requests arriving meanwhile share
 // the turn.
 func (g *group) runForBlockedCaller() {
-	b := g.replica.bounds
-	if !g.callers.hasConcurrentCallers() && b.uncommitted.bytes.Load() == 0 && b.unapplied.bytes.Load() == 0 {
+	if !g.callers.hasConcurrentCallers() && g.replica.hasEmptyQueues() {
 		g.runInline()
 		return
 	}
@@ -128,32 +125,21 @@ func (g *group) run() {
 }
 
 func (g *group) runTurn() {
-	if g.s.hasSeveralGroups() {
-		prefetch.Value(g.inbox)
+	if g.s.shared.hasSeveralGroups() {
 		g.replica.prefetch()
 	}
 	g.s.startSpaceMonitor()
-	g.lazy.clear()
-	in := g.inbox.drain()
+	in, arrived := g.replica.takeInputs()
 	due, trim := g.deadlineDue.Swap(false), g.trimRequested.Swap(false)
-	arrived := in != nil
-	if !arrived {
-		if !due && !trim {
-			return
-		}
-		in = g.inbox.spare // use the spare inputs, which are empty and are accessed only by turns
+	if !arrived && !due && !trim {
+		return
 	}
 	g.replica.turnMu.Lock()
 	defer g.replica.turnMu.Unlock()
-	g.callers.recordTurn(len(in.proposals) + len(in.queries) + in.sharedRead.extraCallers())
-	g.replica.readCounts.levels[raft.Linearizable].Add(uint64(in.sharedRead.extraCallers()))
-	in.wall, in.busy = g.s.wallTime(), g.s.scheduler.hasBacklog.Load()
-	work, after := g.replica.turn(g.s.clock.Now(), in)
-	g.publishLag(&after)
-	if g.inbox.setReadHold(after.readHold) {
-		g.wake()
-	}
-	if g.inbox.finishTurn(after.holdsProposals, in) {
+	g.callers.recordTurn(in.callers())
+	wall, busy := g.s.wallTime(), g.s.scheduler.hasBacklog.Load()
+	work, quiet, again := g.replica.turn(g.s.clock.Now(), wall, busy, in)
+	if again {
 		g.wake()
 	}
 	for _, j := range work.Jobs {
@@ -173,16 +159,16 @@ func (g *group) runTurn() {
 		g.handleStop(work)
 	}
 	g.s.deadlines.setDeadline(g, work.Deadline)
-	g.lazy.allow(after.lazyKinds, after.settled)
-	g.s.afterTurn(g, after.quiet)
+	g.replica.allowLazyInputs()
+	g.s.afterTurn(g, quiet)
 	// Ask other groups to trim their cached log entries only if this turn had input, because only input makes a cache grow.
 	// Otherwise groups that cannot trim, because their entries are all unsaved, would wake each other forever.
 	if arrived && g.s.shared.tailBudget.Exceeded() {
 		g.s.trimTails(g)
 	}
 	g.s.noteTail(g)
-	if after.quiet {
-		g.releaseIdleMemory(work)
+	if quiet {
+		g.releaseIdleMemory()
 	}
 }
 
@@ -213,35 +199,11 @@ func (g *group) returnJob(j job) {
 	}
 }
 
-// needsWake reports whether a finished job needs a turn at once. A successful query can wait for the next turn, unless
-// the job has suspended or woken queries that wait for a change.
-func needsWake(j job) bool {
-	q, ok := j.(*queryJob)
-	if !ok {
-		return true
-	}
-	touchedWaitingQueries := q.parked || q.wakes > 0
-	return q.hasFailure() || touchedWaitingQueries
-}
-
-// returnsToReplica reports whether the replica must see a finished job. A successful stale read is not returned. Such
-// reads would accumulate in the inbox of a group that has no turns, for example on a removed server.
-func returnsToReplica(j job) bool {
-	q, ok := j.(*queryJob)
-	if !ok {
-		return true
-	}
-	isStaleRead := q.allQueries == nil && q.wakes == 0
-	return q.hasFailure() || !isStaleRead
-}
-
 // handleStop closes the inbox and the job queues of a replica that has stopped.
 func (g *group) handleStop(work *work) {
 	cause := work.Fenced // a copy, because the next turn reuses work
 	why := apply.StoppedError(cause)
-	g.inbox.mu.Lock()
-	g.inbox.closeLocked(why)
-	g.inbox.mu.Unlock()
+	g.inbox.close(why)
 	g.stopErr.Store(&cause)
 	g.applyQueue.close(why)
 	g.queryQueue.close(why)
@@ -257,8 +219,8 @@ func (g *group) handleStop(work *work) {
 }
 
 // reportSlowApply emits EventSlowApply if a step of an apply job took too long.
-func (g *group) reportSlowApply(j *applyJob, took time.Duration) {
+func (g *group) reportSlowApply(last raft.Index, took time.Duration) {
 	if took >= g.s.options.SlowApplyMin {
-		g.s.hub.publish([]Event{{Kind: EventSlowApply, Group: g.id, Index: j.batch.To - 1, Elapsed: took}})
+		g.s.hub.publish([]Event{{Kind: EventSlowApply, Group: g.id, Index: last, Elapsed: took}})
 	}
 }

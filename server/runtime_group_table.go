@@ -169,8 +169,8 @@ func (s *Server) updateTransportPeers() {
 		return cmp.Or(cmp.Compare(a.ID, b.ID), bytes.Compare(a.Store[:], b.Store[:]), cmp.Compare(a.Address, b.Address))
 	})
 	peers = slices.DeleteFunc(peers, func(m raft.Member) bool {
-		mayBeOwnStore := m.Store.IsZero() || m.Store == s.shared.identity.Store
-		return m.ID == s.shared.identity.Server && mayBeOwnStore
+		mayBeOwnStore := m.Store.IsZero() || m.Store == s.shared.Identity().Store
+		return m.ID == s.shared.Identity().Server && mayBeOwnStore
 	})
 	if !slices.Equal(peers, s.peers) {
 		s.peers = peers

@@ -50,7 +50,7 @@ func (c *busyClock) Now() time.Duration {
 func TestJobQueueYieldsOnlyOnceIfTheProcessorsAreBusy(t *testing.T) {
 	for _, callers := range []int{2, 16, 100} {
 		clock := &busyClock{}
-		newInbox(nil, nil).yieldForProposals(callers, clock)
+		yieldForProposals(new(inbox), callers, clock)
 		require.Equal(t, 2, clock.readings, "one before the yield, and one after it")
 	}
 }

@@ -2,7 +2,6 @@ package server
 
 import (
 	"context"
-	"errors"
 	"runtime/pprof"
 	"slices"
 	"sync"
@@ -10,9 +9,6 @@ import (
 
 	"github.com/oarlock/oarlock/internal/apply"
 )
-
-// querySliceTime is how long queries run before the other jobs in the queue pass them.
-const querySliceTime = 10 * time.Millisecond
 
 // jobQueue runs one group's apply jobs or snapshot jobs, one at a time and in order. It borrows a goroutine from the
 // worker pool while it has jobs. Only queries can be passed by later jobs, because a query may always read a newer state.
@@ -34,21 +30,21 @@ type jobQueue struct {
 	// starve queries. Only the queue's goroutine uses the field.
 	queryTimeLeft time.Duration
 
-	current  jobStep   // the latest step, until the goroutine has run the jobs that it has taken
+	current  queueStep // the latest step, until the goroutine has run the jobs that it has taken
 	steps    uint64    // the number of steps that have begun
 	watchdog *watchdog // detects blocked state machine calls; nil unless this is the apply queue
 }
 
-// jobStep is one step of a job. The job may be running, so only its constant fields may be read.
-type jobStep struct {
+// queueStep is the step of a job that a queue runs.
+type queueStep struct {
 	job   job // nil if there is no step
 	began time.Duration
 }
 
-func (l *jobQueue) currentStep() jobStep {
+func (l *jobQueue) currentStep() (j job, began time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.current
+	return l.current.job, l.current.began
 }
 
 func (l *jobQueue) init(g *group) {
@@ -70,8 +66,8 @@ func (l *jobQueue) push(j job) {
 		l.g.queryQueue.push(j)
 		return
 	}
-	if restore, ok := j.(*streamRestoreJob); ok {
-		l.bypass = restore.applier.ConcurrentQueries()
+	if _, ok := j.(*streamRestoreJob); ok {
+		l.bypass = l.g.replica.applier.ConcurrentQueries()
 	}
 	l.jobs = append(l.jobs, j)
 	start := !l.running
@@ -119,7 +115,7 @@ func (l *jobQueue) run() {
 			return
 		}
 		l.mu.Lock()
-		l.spare, l.current = jobs[:0], jobStep{}
+		l.spare, l.current = jobs[:0], queueStep{}
 		l.mu.Unlock()
 		if turn {
 			l.g.runInline()
@@ -185,30 +181,12 @@ func (l *jobQueue) passToViews(j job) bool {
 			l.views.take(j)
 		}
 		return isOpen
-	case *admitJob:
 	default:
-		l.views.outdate()
-	}
-	return false
-}
-
-func isQuery(j job) bool {
-	_, ok := j.(*queryJob)
-	return ok
-}
-
-// canPassRestore reports whether a job only runs queries, none of which waits for a change of the state.
-func canPassRestore(j job) bool {
-	q, ok := j.(*queryJob)
-	if !ok || q.wakes > 0 {
-		return false
-	}
-	for i := range q.queries {
-		if _, waits := q.queries[i].done.(*apply.WaitingQuery); waits {
-			return false
+		if mayChangeState(j) {
+			l.views.outdate()
 		}
 	}
-	return true
+	return false
 }
 
 // postponeQueries puts unfinished jobs back, and moves all queries to the end of the queue, but never behind a stream.
@@ -248,7 +226,7 @@ func (l *jobQueue) takeSlot(jobs []job) (held *slots, ok bool) {
 	if l.wait = held.acquire(limit, func() { l.g.s.pool.run(l.runFunc) }); l.wait == nil {
 		return held, true
 	}
-	l.jobs, l.current = slices.Concat(jobs, l.jobs), jobStep{}
+	l.jobs, l.current = slices.Concat(jobs, l.jobs), queueStep{}
 	l.stopWatchdog()
 	return nil, false
 }
@@ -256,8 +234,8 @@ func (l *jobQueue) takeSlot(jobs []job) (held *slots, ok bool) {
 // step runs one step of a job. For an apply job, it also returns how many groups were executing entries when it began.
 func (l *jobQueue) step(j job) (done bool, executing int32) {
 	if a, applies := j.(*applyJob); applies {
-		if l.g.s.hasSeveralGroups() {
-			a.applier.Prefetch(&a.batch)
+		if l.g.s.shared.hasSeveralGroups() {
+			a.prefetch()
 		}
 		executing = l.g.s.executing.Add(1)
 		defer l.g.s.executing.Add(-1)
@@ -273,14 +251,14 @@ func (l *jobQueue) runJob(j job) bool {
 		l.mu.Lock()
 		why := l.closed
 		l.steps++
-		l.current = jobStep{j, began}
+		l.current = queueStep{j, began}
 		l.mu.Unlock()
 		if why != nil {
 			j.Drop(why)
 			return true
 		}
 		if q, ok := j.(*queryJob); ok {
-			q.clock, q.pauseAt = l.g.s.clock, began+l.queryTimeLeft
+			q.pauseAfter(l.g.s.shared, began+l.queryTimeLeft)
 		}
 		done, executing := l.step(j)
 		ended := l.g.s.clock.Now()
@@ -288,31 +266,18 @@ func (l *jobQueue) runJob(j job) bool {
 		if t, ok := j.(interface{ Took(time.Duration) }); ok {
 			t.Took(took)
 		}
-		switch j := j.(type) {
-		case *applyJob:
-			j.sharedTime += took - took/time.Duration(executing)
-			l.g.reportSlowApply(j, took)
-			l.closeOnError(j.err)
-			if done && len(j.batch.Waiters) > 0 { // a batch without waiters was proposed on another server
-				l.g.s.shared.latency.apply.add(ended - j.queuedAt)
-			}
-		case *restoreJob:
-			if !errors.Is(j.err, apply.ErrSnapshotUnusable) {
-				l.closeOnError(j.err)
-			}
+		if a, ok := j.(*applyJob); ok {
+			l.g.reportSlowApply(a.noteStep(l.g.s.shared, ended, took, executing, done), took)
+		}
+		l.closeOnError(machineFailure(j))
+		switch j.(type) {
 		case *streamRestoreJob:
-			l.closeOnError(j.err)
 			l.mu.Lock()
 			l.bypass = false
 			l.mu.Unlock()
-		case *rollbackJob:
-			l.closeOnError(j.err)
 		case *queryJob:
-			l.closeOnError(j.err)
 			l.queryTimeLeft -= took
 			return done
-		case *admitJob:
-			l.closeOnError(j.err)
 		}
 		l.queryTimeLeft += took
 		if done {
@@ -353,10 +318,3 @@ func (l *jobQueue) close(why error) {
 		l.g.returnJob(j)
 	}
 }
-
-// stepTimer is embedded in the jobs whose duration determines how often snapshots are taken.
-type stepTimer struct{ elapsed time.Duration }
-
-// Took records how long a step took, measured with the clock used for replica.Turn. Call it after each Step. If it is
-// never called, snapshots are triggered by log size alone rather than also by execution time.
-func (t *stepTimer) Took(d time.Duration) { t.elapsed += d }

@@ -21,13 +21,11 @@ type jobSlots struct{ restores, snapshots, downloads, records slots }
 // forJob returns the semaphore from which a job must take a slot, and its limit. It returns nil if the job needs no
 // slot.
 func (s *jobSlots) forJob(j job) (*slots, int) {
-	switch j := j.(type) {
-	case *restoreJob:
+	if _, restores := j.(*restoreJob); restores {
 		return &s.restores, restoresMax
-	case *funcJob:
-		if j.smallWrite {
-			return &s.records, recordWritesMax
-		}
+	}
+	if writesRecord(j) {
+		return &s.records, recordWritesMax
 	}
 	if j.Lane() == queueSnapshot {
 		return &s.snapshots, snapshotWritesMax

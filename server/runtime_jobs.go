@@ -1,8 +1,11 @@
 package server
 
 import (
+	"errors"
+	"sync"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/panics"
 )
 
@@ -117,4 +120,102 @@ func (j *funcJob) finish(r *replica, now time.Duration) {
 		return
 	}
 	j.then(now, j)
+}
+
+// stepTimer is embedded in the jobs whose duration determines how often snapshots are taken.
+type stepTimer struct{ elapsed time.Duration }
+
+// Took records how long a step took, measured with the clock used for replica.Turn. Call it after each Step. If it is
+// never called, snapshots are triggered by log size alone rather than also by execution time.
+func (t *stepTimer) Took(d time.Duration) { t.elapsed += d }
+
+// isQuery reports whether a job runs queries.
+func isQuery(j job) bool {
+	_, ok := j.(*queryJob)
+	return ok
+}
+
+// canPassRestore reports whether a job only runs queries, none of which waits for a change of the state.
+func canPassRestore(j job) bool {
+	q, ok := j.(*queryJob)
+	if !ok || q.wakes > 0 {
+		return false
+	}
+	for i := range q.queries {
+		if _, waits := q.queries[i].done.(*apply.WaitingQuery); waits {
+			return false
+		}
+	}
+	return true
+}
+
+// needsWake reports whether a finished job needs a turn at once. A successful query can wait for the next turn, unless
+// the job has suspended or woken queries that wait for a change.
+func needsWake(j job) bool {
+	q, ok := j.(*queryJob)
+	if !ok {
+		return true
+	}
+	touchedWaitingQueries := q.parked || q.wakes > 0
+	return q.hasFailure() || touchedWaitingQueries
+}
+
+// returnsToReplica reports whether the replica must see a finished job. A successful stale read is not returned. Such
+// reads would accumulate in the inbox of a group that has no turns, for example on a removed server.
+func returnsToReplica(j job) bool {
+	q, ok := j.(*queryJob)
+	if !ok {
+		return true
+	}
+	isStaleRead := q.allQueries == nil && q.wakes == 0
+	return q.hasFailure() || !isStaleRead
+}
+
+// mayChangeState reports whether a job of the apply queue may change the state machine.
+func mayChangeState(j job) bool {
+	switch j.(type) {
+	case *queryJob, *admitJob:
+		return false
+	}
+	return true
+}
+
+// machineFailure returns the error of a job after which no other job may reach the state machine, or nil.
+func machineFailure(j job) error {
+	switch j := j.(type) {
+	case *applyJob:
+		return j.err
+	case *queryJob:
+		return j.err
+	case *admitJob:
+		return j.err
+	case *restoreJob:
+		if !errors.Is(j.err, apply.ErrSnapshotUnusable) {
+			return j.err
+		}
+	case *streamRestoreJob:
+		return j.err
+	case *rollbackJob:
+		return j.err
+	}
+	return nil
+}
+
+// writesRecord reports whether a job only writes a small record.
+func writesRecord(j job) bool {
+	f, ok := j.(*funcJob)
+	return ok && f.smallWrite
+}
+
+// newReadJob returns a job for the apply queue that calls read, and then done with its error. If the replica stops first, it
+// calls only done. No failure stops the replica, because read changes nothing.
+func newReadJob(what string, read func() error, done func(error)) job {
+	var once sync.Once
+	j := &funcJob{what: what, lane: queueApply, then: func(time.Duration, *funcJob) {}}
+	j.run = func() error {
+		once.Do(func() { done(read()) })
+		return nil
+	}
+	j.abandon = func() { once.Do(func() { done(apply.StoppedError(j.err)) }) }
+	return j
 }

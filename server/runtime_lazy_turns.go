@@ -108,9 +108,13 @@ func lazyKinds(j job) uint32 {
 	return 0
 }
 
-// canWait reports whether an input of these kinds, which is already in the inbox, needs no turn of its own.
+// jobCanWait reports whether a later turn is certain to handle a finished job that is already in the inbox. kinds is the job's
+// result of lazyKinds.
+func (v *replicaView) jobCanWait(kinds uint32) bool { return v.lazy.kinds.Load()&kinds != 0 }
+
+// canWait reports whether a finished job of these kinds, which is already in the inbox, needs no turn of its own.
 func (g *group) canWait(kinds uint32) bool {
-	return g.lazy.kinds.Load()&kinds != 0 && g.s.scheduler.hasBacklog.Load()
+	return g.replica.jobCanWait(kinds) && g.s.scheduler.hasBacklog.Load()
 }
 
 // isAcknowledgement reports whether a message may be a follower's acknowledgement that arrives after the commit.
@@ -119,10 +123,15 @@ func isAcknowledgement(m *raft.Message) bool {
 	return m.Type == raft.MessageAppendResponse && !needsReaction && m.Match != 0
 }
 
+// messageCanWait reports whether a later turn is certain to handle a message that is already in the inbox.
+func (v *replicaView) messageCanWait(m *raft.Message) bool {
+	if m.Type == raft.MessageHeartbeatResponse {
+		return v.lazy.kinds.Load()&lazyUntilAck != 0
+	}
+	return isAcknowledgement(m) && uint64(m.Match) == v.lazy.settled.Load()
+}
+
 // messageCanWait reports whether a message that is already in the inbox needs no turn of its own.
 func (g *group) messageCanWait(m *raft.Message) bool {
-	if m.Type == raft.MessageHeartbeatResponse {
-		return g.canWait(lazyUntilAck)
-	}
-	return isAcknowledgement(m) && uint64(m.Match) == g.lazy.settled.Load() && g.s.scheduler.hasBacklog.Load()
+	return g.replica.messageCanWait(m) && g.s.scheduler.hasBacklog.Load()
 }

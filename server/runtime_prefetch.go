@@ -11,7 +11,7 @@ import (
 
 // prefetchInboxes prefetches the groups and inboxes to which a batch of messages is about to be delivered.
 func (s *Server) prefetchInboxes(messages []raft.Message) {
-	if len(messages) == 1 || !s.hasSeveralGroups() {
+	if len(messages) == 1 || !s.shared.hasSeveralGroups() {
 		return
 	}
 	for i := range messages {
@@ -25,8 +25,6 @@ func (s *Server) prefetchInboxes(messages []raft.Message) {
 		}
 	}
 }
-
-func (s *Server) hasSeveralGroups() bool { return s.shared.logBudget.several.Load() }
 
 // prefetchTurn prefetches the memory that the replica and its inputs point to. Each step follows pointers in the memory
 // that the previous step has prefetched.

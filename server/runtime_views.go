@@ -1,7 +1,6 @@
 package server
 
 import (
-	"fmt"
 	"runtime"
 	"slices"
 	"sync"
@@ -13,18 +12,6 @@ import (
 
 // If the state machine has views, the apply queue only takes a view for a job of queries, and passes both to the group's
 // viewRunner (design/reads.md#views).
-
-// A query that does not yield keeps a processor for 10 ms, and a heartbeat may wait for all of them. So only a few queries
-// for each processor run at once.
-const (
-	queriesPerProcessor = 8
-	querySlotsMin       = 16
-	querySlotsMax       = 64
-)
-
-func querySlots() int {
-	return min(max(queriesPerProcessor*runtime.GOMAXPROCS(0), querySlotsMin), querySlotsMax)
-}
 
 // viewRunner runs the queries of one group side by side. A query begins on the newest view, so the limit on running queries
 // also bounds the open views.
@@ -46,22 +33,15 @@ type viewRunner struct {
 	watch    viewWatch
 }
 
-// viewJob is a job whose queries have left the apply queue. The runner's mutex guards it.
-type viewJob struct {
-	*queryJob
-	next       int // the first query that has not begun
-	unfinished int
-}
-
 // viewRun is the query that one goroutine runs. Only that goroutine writes it, under the runner's mutex.
 type viewRun struct {
-	runningQuery
-	job  *viewJob
-	view *apply.View
+	query runningQuery // the zero value between two queries
+	job   *viewJob
+	view  *apply.View
 }
 
 func newViewRunner(g *group) *viewRunner {
-	v := &viewRunner{g: g, slots: querySlots()}
+	v := &viewRunner{g: g, slots: querySlots(runtime.GOMAXPROCS(0))}
 	v.workFunc = v.work
 	return v
 }
@@ -87,16 +67,8 @@ func (v *viewRunner) releaseUnusedView() {
 
 // take replaces the job's Step in the apply queue. The runner returns the job to the replica.
 func (v *viewRunner) take(j *queryJob) {
-	j.started.Store(true)
-	jobs := make([]*viewJob, 0, 2)
-	if due := j.takeDue(); due != nil {
-		jobs = append(jobs, &viewJob{queryJob: due})
-	}
-	// A job of wakes has no queries. It ends after the due ones have begun, and only then the next slice follows.
-	jobs = append(jobs, &viewJob{queryJob: j})
-	err := j.leaveQueue()
-	if err == nil && j.wakes == 0 && !slices.ContainsFunc(j.queries, func(q query) bool { return !q.barrierOnly }) {
-		j.releaseBytes()
+	jobs, err := j.leaveForViews(make([]*viewJob, 0, 2))
+	if jobs == nil {
 		v.g.returnJob(j)
 		return
 	}
@@ -106,50 +78,10 @@ func (v *viewRunner) take(j *queryJob) {
 	if err != nil {
 		v.g.applyQueue.closeOnError(err)
 		for _, failed := range jobs {
-			failed.Drop(err)
-			v.g.returnJob(failed.queryJob)
+			failed.job().Drop(err)
+			v.g.returnJob(failed.job())
 		}
 	}
-}
-
-// takeDue returns a job for up to j.wakes of the waiting queries that are due, or nil.
-func (j *queryJob) takeDue() *queryJob {
-	var due []query
-	for range j.wakes {
-		w := j.applier.Waiting().NextDue()
-		if w == nil {
-			break
-		}
-		due = append(due, query{query: w.Query(), done: w})
-	}
-	if due == nil {
-		return nil
-	}
-	return &queryJob{ctx: j.ctx, applier: j.applier, queries: due, limits: j.limits}
-}
-
-// leaveQueue does what must happen between two batches: it completes the barriers, which need no view, and announces the
-// waiting queries. After an error the replica must stop.
-func (j *queryJob) leaveQueue() (err error) {
-	defer panics.Recover(func() string { return "complete a barrier" }, &err)
-	applied := j.applier.Applied()
-	for i := range j.queries {
-		q := &j.queries[i]
-		if w, waits := q.done.(*apply.WaitingQuery); waits {
-			j.applier.Waiting().Start(w)
-		}
-		if !q.barrierOnly {
-			continue
-		}
-		why := j.refusalOf(q, applied)
-		if why == nil && q.readsState() {
-			why = j.applier.Hold()
-		}
-		if claimAnswer(&q.claimed) {
-			apply.CompleteAt(q.done, applied, nil, why)
-		}
-	}
-	return nil
 }
 
 // add queues jobs, and gives all queries that have not begun a view of the current state.
@@ -208,18 +140,18 @@ func (v *viewRunner) work() {
 	for len(v.waiting) > 0 {
 		v.begin(run)
 		j := run.job
-		if run.query != nil {
+		if run.view != nil {
 			v.addGoroutine()
 			v.mu.Unlock()
 			v.execute(run)
 			run.view.Release()
 			v.mu.Lock()
-			j.unfinished--
+			j.endQuery()
 		}
 		*run = viewRun{}
 		if j.isFinished() {
 			v.mu.Unlock()
-			v.g.returnJob(j.queryJob)
+			v.g.returnJob(j.job())
 			v.mu.Lock()
 		}
 	}
@@ -227,60 +159,32 @@ func (v *viewRunner) work() {
 	v.mu.Unlock()
 }
 
-func (j *viewJob) isFinished() bool { return j.next == len(j.queries) && j.unfinished == 0 }
-
 // begin gives run the oldest job, and its next query if it has one. The caller holds mu.
 func (v *viewRunner) begin(run *viewRun) {
 	j := v.waiting[0]
 	run.job = j
-	if j.next < len(j.queries) {
+	if j.hasWaiting() {
 		v.begun++
 		run.view = v.latest
 		run.view.Retain()
-		run.runningQuery = runningQuery{query: &j.queries[j.next], number: v.begun, index: run.view.Index, began: v.g.s.clock.Now()}
-		j.next++
-		j.unfinished++
+		run.query = j.beginQuery(v.begun, run.view.Index, v.g.s.clock.Now())
 	}
-	if j.next == len(j.queries) {
-		j.releaseBytes() // Otherwise a long query would count against the limits on commands.
+	if !j.hasWaiting() {
+		j.release() // Otherwise a long query would count against the limits on commands.
 		v.waiting = slices.Delete(v.waiting, 0, 1)
 		v.releaseUnusedView()
 	}
 }
 
-// execute runs one query and completes it. A failure reaches the replica in a job of its own, because the query's job may
-// have another query that never returns.
+// execute runs one query and completes it.
 func (v *viewRunner) execute(run *viewRun) {
-	q, view := run.query, run.view
-	outcome := queryJob{applier: run.job.applier}
-	defer v.reportFailure(&outcome)
-	defer panics.Recover(func() string { return fmt.Sprintf("query after entry %d", view.Index) }, &outcome.err)
-	w, waits := q.done.(*apply.WaitingQuery)
-	var result []byte
-	err := run.job.refusalOf(q, view.Index)
-	switch {
-	case atomic.LoadUint32(&q.claimed) != 0:
-		return
-	case err != nil:
-	case waits:
-		outcome.notePanic(view.RunWaiting(w))
-		claimAnswer(&q.claimed)
-		v.g.requestTurn() // The query may be due already, or this replica may be unfit to keep it.
-		return
-	default:
-		atomic.StoreUint32(&q.running, 1)
-		result, err = view.Query(q.query)
-		outcome.notePanic(err)
+	failure, needsTurn := run.job.execute(run.query, run.view)
+	if needsTurn {
+		v.g.requestTurn()
 	}
-	if claimAnswer(&q.claimed) {
-		apply.CompleteAt(q.done, view.Index, result, err)
-	}
-}
-
-func (v *viewRunner) reportFailure(outcome *queryJob) {
-	if outcome.hasFailure() {
-		v.g.applyQueue.closeOnError(outcome.err)
-		v.g.returnJob(&queryJob{jobResult: outcome.jobResult, panicked: outcome.panicked})
+	if failure != nil {
+		v.g.applyQueue.closeOnError(machineFailure(failure))
+		v.g.returnJob(failure)
 	}
 }
 
@@ -291,17 +195,12 @@ func (v *viewRunner) refuseWaiting(why error) {
 	v.releaseUnusedView()
 	for _, j := range jobs {
 		v.mu.Unlock()
-		for i := j.next; i < len(j.queries); i++ {
-			if q := &j.queries[i]; claimAnswer(&q.claimed) {
-				apply.FailCall(q.done, q.refusedWith(why))
-			}
-		}
-		j.releaseBytes()
+		j.refuseWaiting(why)
 		v.mu.Lock()
-		j.next = len(j.queries)
+		j.skipWaiting()
 		if j.isFinished() {
 			v.mu.Unlock()
-			v.g.returnJob(j.queryJob)
+			v.g.returnJob(j.job())
 			v.mu.Lock()
 		}
 	}

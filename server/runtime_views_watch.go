@@ -76,23 +76,14 @@ func (v *viewRunner) check() {
 	v.watch.refusedLeaderRead = false
 }
 
-func (j *viewJob) needsLeader() bool {
-	for i := j.next; i < len(j.queries); i++ {
-		if j.queries[i].leaderOnly {
-			return true
-		}
-	}
-	return false
-}
-
 // durations returns the age of the oldest running query, and for how long the same queries have taken all slots. The caller
 // holds mu.
 func (v *viewRunner) durations(now time.Duration) (longest, fullFor time.Duration) {
 	taken, shortest := 0, now
 	for _, run := range v.running {
-		if run.query != nil {
+		if run.view != nil {
 			taken++
-			longest, shortest = max(longest, now-run.began), min(shortest, now-run.began)
+			longest, shortest = max(longest, now-run.query.began), min(shortest, now-run.query.began)
 		}
 	}
 	if taken < v.slots {
@@ -113,8 +104,8 @@ func (v *viewRunner) slowQueries(now time.Duration) (slow []runningQuery) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for _, run := range v.running {
-		if run.query != nil && now-run.began >= v.g.replica.options.ElectionTimeoutMax {
-			slow = append(slow, run.runningQuery)
+		if run.view != nil && now-run.query.began >= v.g.replica.options.ElectionTimeoutMax {
+			slow = append(slow, run.query)
 		}
 	}
 	return slow

@@ -78,43 +78,78 @@ func (g *catalogGate) open(epoch int64) {
 // isStuck reports whether shards have waited at the gate for so long that an operator must know.
 func (g *catalogGate) isStuck() bool { return g.stuck.Load() > g.opened.Load() }
 
+// checkGate returns the epoch in which the caller must read the catalog and then call endCatalogRead, or 0. It returns a
+// problem once, if shards have waited at the gate for long.
+func (s *shared) checkGate(now time.Duration, hasShards func() bool) (readEpoch int64, problem error) {
+	g := &s.gate
+	epoch, open := g.observe(now)
+	if open || !g.isEnabled() {
+		return 0, nil
+	}
+	if !g.reading.Swap(true) {
+		readEpoch = epoch
+	}
+	late := int64(now)-g.beganAt.Load() >= gateReportTimeouts*g.timeout.Load()
+	if late && !g.isStuck() && hasShards() {
+		g.stuck.Store(epoch)
+		problem = errGateClosed
+	}
+	return readEpoch, problem
+}
+
+// endCatalogRead opens the gate for the epoch in which a successful read has begun, because the read proves nothing about
+// a later pause.
+func (s *shared) endCatalogRead(epoch int64, succeeded bool) {
+	if succeeded {
+		s.gate.open(epoch)
+	}
+	s.gate.reading.Store(false)
+}
+
+// forceGate opens the gate until the next start or pause. wasClosed is false if it was open already.
+func (s *shared) forceGate(now time.Duration) (wasClosed bool) {
+	epoch, open := s.gate.observe(now)
+	s.gate.open(epoch)
+	return !open
+}
+
+// gateProblem returns an error if shards have waited at the gate for so long that an operator must know.
+func (s *shared) gateProblem() error {
+	if s.gate.isStuck() {
+		return errGateClosed
+	}
+	return nil
+}
+
 // tendGate starts a read of the catalog if the gate is closed, and reports a long wait. The beat loop calls it.
 func (s *Server) tendGate(now time.Duration) {
-	gate := &s.shared.gate
-	epoch, open := gate.observe(now)
-	if open || !gate.isEnabled() {
-		return
-	}
-	if !gate.reading.Swap(true) {
+	epoch, problem := s.shared.checkGate(now, func() bool { return len(s.groupsFrom(wire.CatalogGroup+1)) > 0 })
+	if epoch != 0 {
 		s.pool.run(func() { s.readCatalog(epoch) })
 	}
-	late := int64(now)-gate.beganAt.Load() >= gateReportTimeouts*gate.timeout.Load()
-	if late && !gate.isStuck() && len(s.groupsFrom(wire.CatalogGroup+1)) > 0 {
-		gate.stuck.Store(epoch)
-		s.hub.publish([]Event{{Kind: EventProblem, Err: errGateClosed}})
+	if problem != nil {
+		s.hub.publish([]Event{{Kind: EventProblem, Err: problem}})
 		s.wakeShards() // Quiet leaders must step down too, so that other servers take over.
 	}
 }
 
-// readCatalog opens the gate for the epoch in which the read begins, because the read proves nothing about a later pause.
-// After a failure, the next beat tries again.
+// readCatalog tries to open the gate. After a failure, the next beat tries again.
 func (s *Server) readCatalog(epoch int64) {
-	defer s.shared.gate.reading.Store(false)
 	// The copy is nil for a moment after the group has opened.
-	if s.Barrier(context.Background(), wire.CatalogGroup) == nil && s.shared.catalogCopy() != nil {
-		s.shared.gate.open(epoch)
+	succeeded := s.Barrier(context.Background(), wire.CatalogGroup) == nil && s.shared.catalogCopy() != nil
+	s.shared.endCatalogRead(epoch, succeeded)
+	if succeeded {
 		s.wakeShards()
 	}
 }
 
 // forceGate opens the gate on an operator's request, until the next start or pause.
 func (s *Server) forceGate(group raft.GroupID) error {
-	if group != wire.CatalogGroup || !s.shared.gate.isEnabled() {
+	if group != wire.CatalogGroup || !s.shared.catalogOwns(group) {
 		return fmt.Errorf("%w: group %d is not a catalog of shards", ErrMalformed, group)
 	}
-	if epoch, open := s.shared.gate.observe(s.clock.Now()); !open {
+	if s.shared.forceGate(s.clock.Now()) {
 		s.hub.publish([]Event{{Kind: EventProblem, Err: errors.New("an operator has allowed this server to lead shards without the catalog")}})
-		s.shared.gate.open(epoch)
 		s.wakeShards()
 	}
 	return nil

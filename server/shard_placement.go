@@ -94,9 +94,14 @@ func (p placement) Open(g GroupOptions, label []byte) error {
 	if err := p.s.shared.WriteLabel(g.ID, label); err != nil {
 		return err
 	}
-	p.s.shared.hasCatalog.Store(true)
-	p.s.shared.gate.enable(p.s.clock.Now(), g.withDefaults().ElectionTimeoutMax)
+	p.s.shared.useCatalog(p.s.clock.Now(), g.withDefaults().ElectionTimeoutMax)
 	return p.s.openGroup(g)
+}
+
+// useCatalog reserves the ids of the catalog and the shards, and puts the gate in force.
+func (s *shared) useCatalog(now, electionTimeout time.Duration) {
+	s.hasCatalog.Store(true)
+	s.gate.enable(now, electionTimeout)
 }
 
 // WriteLabel replaces a group's label, unless the new one is nil.
@@ -118,7 +123,7 @@ func (s *Server) checkOwnID(id raft.GroupID) error {
 // checkCatalogActive refuses commands and queries for a catalog that is not active yet, and so can still be replaced.
 // Otherwise the server that created it could be removed, keep running, and serve a catalog that is no longer in use.
 func (s *Server) checkCatalogActive(group raft.GroupID, usesState bool) error {
-	if group != wire.CatalogGroup || !s.shared.hasCatalog.Load() {
+	if group != wire.CatalogGroup || !s.shared.catalogOwns(wire.CatalogGroup) {
 		return nil
 	}
 	if first := s.group(raft.DefaultGroup); usesState && first != nil {
@@ -227,7 +232,7 @@ func (s *shared) DestroyStored(id raft.GroupID) (err error) {
 // Activate records mark, which identifies the cluster's catalog, in the default group. It must be called on that group's leader.
 func (p placement) Activate(ctx context.Context, mark wire.CatalogMark) error {
 	_, err := p.s.await(ctx, ErrUnknown, func(w *blockingCall) {
-		p.s.submitAdmin(raft.DefaultGroup, adminRequest{kind: adminUpgrade, action: wire.UpgradeStartCatalog, mark: &mark, done: w})
+		p.s.submitAdmin(raft.DefaultGroup, w, func(in *inputs) { in.ActivateCatalog(mark, w) })
 	})
 	return err
 }

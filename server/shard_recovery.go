@@ -53,7 +53,7 @@ func (p placement) SeedAbove(ctx context.Context, g GroupOptions, address string
 		if err := s.noteErasure(g.ID, s.shared.DestroyStored(g.ID)); err != nil { // Delete any partial data left by an earlier call.
 			return err
 		}
-		self := raft.Member{ID: s.shared.identity.Server, Store: s.shared.identity.Store, Address: address}
+		self := raft.Member{ID: s.shared.Identity().Server, Store: s.shared.Identity().Store, Address: address}
 		w := restore.NewWriter(g.ID, self, s.options.Snapshots, s.writer.saveNow)
 		if from != 0 {
 			return w.WriteCopy(ctx, s.options.Log, from)

@@ -28,11 +28,19 @@ type vacater interface {
 }
 
 // SetHost sets the shardHost that Host returns.
-func (p placement) SetHost(h shardHost) { p.s.shared.shardHost.Store(&h) }
+func (p placement) SetHost(h shardHost) { p.s.shared.setShardHost(h) }
 
 // Host returns the host of the shards, or nil if the server has no catalog.
 func (p placement) Host() shardHost { //nolint:revive // Other programs must not name the type.
-	if h := p.s.shared.shardHost.Load(); h != nil && p.s.shared.hasCatalog.Load() {
+	return p.s.shared.activeShardHost()
+}
+
+// setShardHost sets the source of the catalog's copy.
+func (s *shared) setShardHost(h shardHost) { s.shardHost.Store(&h) }
+
+// activeShardHost returns the host of the shards, or nil if the server has no catalog.
+func (s *shared) activeShardHost() shardHost {
+	if h := s.shardHost.Load(); h != nil && s.hasCatalog.Load() {
 		return *h
 	}
 	return nil
@@ -78,7 +86,7 @@ func (s *Server) isShardRoutine(e *Event) bool {
 // Such a server can no longer track the cluster's membership, so it must report the failure to the application.
 func (s *Server) runsOnlyShards() bool {
 	first := s.group(raft.DefaultGroup)
-	if first == nil || first.stopCause() == nil || !s.shared.hasCatalog.Load() {
+	if first == nil || first.stopCause() == nil || !s.shared.catalogOwns(wire.CatalogGroup) {
 		return false
 	}
 	s.mu.Lock()
@@ -97,7 +105,7 @@ func (s *Server) runsOnlyShards() bool {
 
 // stoppedShardsProblem describes the replicas of shards and of the catalog that have failed, or returns "".
 func (s *Server) stoppedShardsProblem() string {
-	if !s.shared.hasCatalog.Load() || s.groups.running.Load() >= s.groups.open.Load() {
+	if !s.shared.catalogOwns(wire.CatalogGroup) || s.groups.running.Load() >= s.groups.open.Load() {
 		return ""
 	}
 	s.mu.Lock()

@@ -37,6 +37,15 @@ type closeBudget struct {
 
 var errNoTimeForSnapshot = errors.New("timing.close_timeout has left no time for the last snapshot")
 
+// closeSnapshotRequests returns a function that queues a replica's request for its last snapshot. All these requests share the
+// time that is left. syncTime is the duration of a sync of the log.
+func closeSnapshotRequests(until, syncTime time.Duration) func(*inputs, Completion) {
+	budget := &closeBudget{until: until, syncTime: syncTime}
+	return func(in *inputs, done Completion) {
+		in.adminRequests = append(in.adminRequests, adminRequest{kind: adminClose, budget: budget, done: done})
+	}
+}
+
 // closeAnswer tells Close whether a group has had enough time.
 type closeAnswer struct {
 	group raft.GroupID
@@ -64,7 +73,7 @@ func (s *Server) snapshotBeforeClose(c *shutdownWaiter, until time.Duration) {
 		return
 	}
 	slices.SortStableFunc(groups, func(a, b *group) int { return cmp.Compare(replayBytes[b.id], replayBytes[a.id]) })
-	inTime := s.requestCloseSnapshots(groups, &closeBudget{until: until, syncTime: s.writer.recentSyncTime()})
+	inTime := s.requestCloseSnapshots(groups, until)
 	skipped := slices.DeleteFunc(groups, func(g *group) bool {
 		hadTime, asked := inTime[g.id]
 		neededNoTime := !asked && replayBytes[g.id] == 0
@@ -78,14 +87,16 @@ func (s *Server) snapshotBeforeClose(c *shutdownWaiter, until time.Duration) {
 }
 
 // requestCloseSnapshots reports, for each group that it has asked, whether the time was enough.
-func (s *Server) requestCloseSnapshots(groups []*group, budget *closeBudget) map[raft.GroupID]bool {
+func (s *Server) requestCloseSnapshots(groups []*group, until time.Duration) map[raft.GroupID]bool {
+	request := closeSnapshotRequests(until, s.writer.recentSyncTime())
 	inTime, answers := make(map[raft.GroupID]bool), make(chan closeAnswer, closeSnapshotsMax)
-	timer, stop := s.clock.NewTimer(max(0, budget.until-s.clock.Now()))
+	timer, stop := s.clock.NewTimer(max(0, until-s.clock.Now()))
 	defer stop()
 	for batch := range slices.Chunk(groups, closeSnapshotsMax) {
 		for _, g := range batch {
 			inTime[g.id] = false
-			s.submitAdmin(g.id, adminRequest{kind: adminClose, budget: budget, done: closeAnswer{group: g.id, to: answers}})
+			done := closeAnswer{group: g.id, to: answers}
+			s.submitAdmin(g.id, done, func(in *inputs) { request(in, done) })
 		}
 		for range batch {
 			select {

@@ -103,6 +103,7 @@ func (j *fetchJob) Want() (request transport.ChunkRequest, ok bool) {
 	return j.wantUpTo(transport.ChunkBytesMax)
 }
 
+// wantUpTo is like Want, with a limit on the size of the chunk.
 func (j *fetchJob) wantUpTo(bytesMax int64) (request transport.ChunkRequest, ok bool) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -439,3 +440,6 @@ func (f *snapshotFetcher) stop(error) {
 		f.job.Cancel()
 	}
 }
+
+// context is cancelled when the job ends or is cancelled.
+func (j *fetchJob) context() context.Context { return j.ctx }

@@ -231,13 +231,9 @@ func (s *snapshotter) answerOnDemand(now time.Duration) {
 	s.answerCalls(nil)
 }
 
-// isBackupCall reports whether a snapshot was requested by takeBackupSnapshot, whose caller pins the file.
 func isBackupCall(done Completion) bool {
-	switch done.(type) {
-	case barrierCompletion, pacedCall:
-		return true
-	}
-	return false
+	_, ok := done.(backupCall)
+	return ok
 }
 
 // pinSnapshot keeps a sync point from removing the newest snapshot, until release is called. Call it before requesting

@@ -82,8 +82,8 @@ func (s *snapshotter) noteRestore(j *restoreJob) {
 }
 
 // restoreNotes reports a restore in progress. The verdict counts such a server, because it votes and stores entries.
-func (s *Server) restoreNotes() []string {
-	if s.shared.restores.Load() == 0 {
+func (s *shared) restoreNotes() []string {
+	if s.restores.Load() == 0 {
 		return nil
 	}
 	return []string{"a replica is still restoring its state from a snapshot, and can neither lead nor answer queries yet; " +

@@ -49,9 +49,9 @@ func (s *Server) queueFetch(g *group, j *fetchJob, ended chan<- struct{}) {
 		start()
 		return
 	}
-	context.AfterFunc(j.ctx, func() { // this does not leak, because every job's context is cancelled when the job ends
+	context.AfterFunc(j.context(), func() { // this does not leak, because every job's context is cancelled when the job ends
 		if wait.cancel() {
-			j.Drop(j.ctx.Err())
+			j.Drop(j.context().Err())
 			close(ended)
 			g.returnJob(j)
 		}
@@ -67,7 +67,7 @@ func (s *Server) startFetchWorkers(g *group, j *fetchJob, ended chan<- struct{})
 		s.pool.run(func() {
 			s.runFetchWorker(j)
 			if left.Add(-1) == 0 {
-				j.cancel()
+				j.Cancel()
 				s.jobSlots.downloads.release()
 				close(ended)
 				g.returnJob(j)
@@ -84,7 +84,7 @@ func (s *Server) runFetchWorker(j *fetchJob) {
 			return
 		}
 		began := time.Now()
-		chunk, err := s.fetchChunk(j.ctx, j.From(), request)
+		chunk, err := s.fetchChunk(j.context(), j.From(), request)
 		size = nextChunkSize(size, int64(len(chunk.Bytes)), time.Since(began))
 		if j.Take(request, chunk, err) {
 			return
@@ -93,7 +93,7 @@ func (s *Server) runFetchWorker(j *fetchJob) {
 			c, stop := s.clock.NewTimer(chunkRetryDelay)
 			select {
 			case <-c:
-			case <-j.ctx.Done():
+			case <-j.context().Done():
 			}
 			stop()
 		}

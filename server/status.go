@@ -128,21 +128,18 @@ func (s *Server) StatusFrom(first raft.GroupID, count int) Status {
 			groups = append(groups, g.status())
 		}
 	}
-	b := &s.shared.bounds
 	st := Status{
 		Groups: groups, UnopenedGroups: unopened,
-		Identity: s.shared.identity, Err: newStatusError(s.Err()), Inbox: b.inbox.Status(), Uncommitted: b.uncommitted.Status(),
-		Unapplied: b.unapplied.Status(), TailBytes: s.shared.tailBudget.Bytes.Load(), TailBytesMax: s.shared.tailBudget.Max,
+		Identity: s.shared.Identity(), Err: newStatusError(s.Err()),
+		TailBytes: s.shared.tailBudget.Bytes.Load(), TailBytesMax: s.shared.tailBudget.Max,
 		Saves: s.writer.saves.Load(), SaveCalls: s.writer.calls.Load(), SaveBytes: s.writer.bytes.Load(),
 		StrayMessages: s.strayMessages.Load(), Transport: s.options.Transport.Status(),
-		LogLinesLost: logqueue.Of(s.options.Logger).Lost(), Troubles: s.shared.problems.messages(), Notes: s.notes(),
-		Version: version(), Stopping: s.isStopping(), Latency: s.shared.latency.status(),
+		LogLinesLost: logqueue.Of(s.options.Logger).Lost(), Troubles: s.problemMessages(), Notes: s.notes(),
+		Version: version(), Stopping: s.isStopping(),
 		Events: s.hub.counts.status(), Elections: s.hub.counts.elections.Load(),
 	}
 	st.Expiries, st.Lifetimes = s.expiries.status()
-	if s.shared.space != nil {
-		st.Room = s.shared.space.lastState.Load()
-	}
+	st.Inbox, st.Uncommitted, st.Unapplied, st.Latency, st.Room = s.shared.measurements()
 	return st
 }
 
@@ -158,10 +155,18 @@ func (s *Server) GroupStatus(id raft.GroupID) (st GroupStatus, ok bool) {
 func (g *group) status() GroupStatus {
 	st := g.replica.status()
 	st.CommandsHeld = g.s.holdsGroup(g.id)
-	g.inbox.mu.Lock()
-	st.Lost = g.inbox.droppedMessages
-	g.inbox.mu.Unlock()
 	return st
+}
+
+// measurements returns the state of the three queues of all groups, the latencies, and the disk space if it is known.
+func (s *shared) measurements() (inbox, uncommitted, unapplied BoundStatus, _ latencyStatus, _ *persistentlog.SpaceState) {
+	b := &s.bounds
+	return b.inbox.Status(), b.uncommitted.Status(), b.unapplied.Status(), s.latency.status(), s.space.lastKnown()
+}
+
+// recentNotes returns the notes about a recent rejection, and about a restore in progress.
+func (s *shared) recentNotes(now time.Duration) []string {
+	return append(s.rejectionNotes(now), s.restoreNotes()...)
 }
 
 // Status returns the state of the replica.

@@ -26,8 +26,7 @@ type problemSet struct {
 	mu     sync.Mutex
 	byName map[string]listedProblem
 	// These functions are set before the first use, and may be nil.
-	detect func() []detectedProblem // finds further problems on demand
-	ended  func(problem error)      // is called with mu held when a problem's message has left the list
+	ended func(problem error) // is called with mu held when a problem's message has left the list
 }
 
 // detectedProblem is a problem that is found on demand. Its name stays the same while its message changes.
@@ -118,13 +117,6 @@ const problemsListedMax = 200
 
 // messages returns the recorded problems, sorted by name, followed by the detected ones. Equal messages appear once.
 func (t *problemSet) messages() (all []string) {
-	if t.detect != nil {
-		defer func() {
-			for _, p := range t.detect() {
-				all = append(all, p.err.Error())
-			}
-		}()
-	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for i, name := range slices.Sorted(maps.Keys(t.byName)) {
@@ -208,14 +200,23 @@ func (s *Server) sharesGroupWith(peer raft.ServerID) bool {
 	return false
 }
 
+// problemMessages returns Status.Troubles: the listed problems, followed by the detected ones.
+func (s *Server) problemMessages() []string {
+	all := s.shared.problems.messages()
+	for _, p := range s.detectProblems() {
+		all = append(all, p.err.Error())
+	}
+	return all
+}
+
 // detectProblems returns the current problems of the logger and of the connections to peers and clients, and any unopened groups.
 func (s *Server) detectProblems() (all []detectedProblem) {
 	add := func(name string, err error) { all = append(all, detectedProblem{name, err}) }
 	if stopped := s.stoppedShardsProblem(); stopped != "" {
 		add("shards", errors.New(stopped))
 	}
-	if s.shared.gate.isStuck() {
-		add("gate", errGateClosed)
+	if err := s.shared.gateProblem(); err != nil {
+		add("gate", err)
 	}
 	// Leave out shards: package shardhost reports the ones that it cannot open.
 	if unopened := slices.DeleteFunc(s.unopenedGroups(), s.shared.catalogOwns); len(unopened) > 0 {
@@ -412,4 +413,20 @@ func (e *expiries) status() (map[string]time.Time, map[string]time.Duration) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return maps.Clone(e.byName), maps.Clone(e.lifetimes)
+}
+
+// stoppingProblem names the status entry of a server that is closing but may still be serving as leader. The entry
+// keeps a tool that waits for a restart from mistaking the old process for the new one.
+const stoppingProblem = "stopping"
+
+var errStopping = errors.New("shutting down; if this server is the leader, it first tries to transfer leadership")
+
+// beginStopping lists the problem of a server that is closing.
+func (t *problemSet) beginStopping() { t.set(stoppingProblem, errStopping) }
+
+// isStopping reports whether beginStopping has been called.
+func (t *problemSet) isStopping() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.byName[stoppingProblem].err != nil
 }

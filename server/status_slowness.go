@@ -19,24 +19,6 @@ const (
 	narrowRateMax = 100_000_000 / 8
 )
 
-// slownessNotes returns the notes about this server's disk, and about the links on which it receives.
-func (s *Server) slownessNotes() (notes []string) {
-	configured := s.options.Group.withDefaults().ElectionTimeoutMin
-	if sync := s.writer.recentSyncTime(); sync >= slowDelayMin && raft.NeededTimeout(0, sync) > configured {
-		notes = append(notes, fmt.Sprintf("the disk is slow: a sync of the log takes %v, and each write waits for one; use a faster disk, or %s",
-			roundDelay(sync), timeoutAdvice(raft.NeededTimeout(0, sync))))
-	}
-	for _, p := range s.options.Transport.Status().Peers {
-		if p.FullRate > 0 && p.FullRate < narrowRateMax {
-			notes = append(notes, fmt.Sprintf("the link from server %d is full at %.1f Mbit/s, so 1 MB takes %v and later writes wait behind it; "+
-				"use a faster link, write less, or give calls a longer timeout (--timeout); "+
-				"if the link is fast, check both servers for busy processors",
-				p.ID, float64(p.FullRate)*8/1e6, roundDelay(1e6*time.Second/time.Duration(p.FullRate))))
-		}
-	}
-	return notes
-}
-
 func roundDelay(d time.Duration) time.Duration {
 	if d < time.Second {
 		return d.Round(10 * time.Millisecond)
@@ -129,3 +111,21 @@ func (s *slowness) addStatus(st *GroupStatus) {
 }
 
 func (s *slowness) stop(error) { s.setNotes(nil, nil) }
+
+// slownessNotes returns the notes about this server's disk, and about the links on which it receives.
+// configured is the minimum election timeout, and sync is the duration of a sync of the log.
+func (s *shared) slownessNotes(configured, sync time.Duration) (notes []string) {
+	if sync >= slowDelayMin && raft.NeededTimeout(0, sync) > configured {
+		notes = append(notes, fmt.Sprintf("the disk is slow: a sync of the log takes %v, and each write waits for one; use a faster disk, or %s",
+			roundDelay(sync), timeoutAdvice(raft.NeededTimeout(0, sync))))
+	}
+	for _, p := range s.options.Transport.Status().Peers {
+		if p.FullRate > 0 && p.FullRate < narrowRateMax {
+			notes = append(notes, fmt.Sprintf("the link from server %d is full at %.1f Mbit/s, so 1 MB takes %v and later writes wait behind it; "+
+				"use a faster link, write less, or give calls a longer timeout (--timeout); "+
+				"if the link is fast, check both servers for busy processors",
+				p.ID, float64(p.FullRate)*8/1e6, roundDelay(1e6*time.Second/time.Duration(p.FullRate))))
+		}
+	}
+	return notes
+}

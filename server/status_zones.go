@@ -44,7 +44,7 @@ func (s *Server) zoneNotes() []string {
 		return []string{fmt.Sprintf(`the zones %q and %q differ only in spaces or case, but count as two; `+
 			`if they are one, correct the tag "zone", and restart that server`, min(zone, other), max(zone, other))}
 	}
-	if zone != "" || zones.Untagged(profiles, membership) != s.shared.identity.Server {
+	if zone != "" || zones.Untagged(profiles, membership) != s.shared.Identity().Server {
 		return nil
 	}
 	return []string{`this is the only server without a zone, so it counts as a zone of its own; give it the tag "zone", and restart it`}

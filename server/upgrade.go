@@ -79,7 +79,7 @@ func (s *Server) Upgrade(ctx context.Context, group raft.GroupID, action Upgrade
 
 // SubmitUpgrade is the asynchronous form of Upgrade. Use ParseUpgrade to decode the result passed to done.
 func (s *Server) SubmitUpgrade(group raft.GroupID, action UpgradeAction, done Completion) {
-	s.submitAdmin(group, adminRequest{kind: adminUpgrade, action: action, done: done})
+	s.submitAdmin(group, done, func(in *inputs) { in.Upgrade(action, done) })
 }
 
 // Upgrade queues an action of Server.Upgrade. Decode the result with ParseUpgrade. Only programs that drive a replica

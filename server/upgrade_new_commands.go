@@ -9,7 +9,6 @@ import (
 	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
-	"github.com/oarlock/oarlock/server/internal/clients"
 )
 
 // newCommands holds the commands that the state machine has rejected only because their names are not active yet, while the
@@ -55,7 +54,7 @@ func (a *admission) isNewCommand(rejection error) bool {
 // must follow upgrades.plan.
 func (a *admission) reviewNewCommands(now time.Duration) {
 	r := a.r
-	a.rejectAbandoned(func(c *newCommand) bool { return hasCallerLeft(c.done) })
+	a.rejectAbandoned(func(c *newCommand) bool { return a.r.shared.hasCallerLeft != nil && a.r.shared.hasCallerLeft(c.done) })
 	if len(a.newCommands) == 0 {
 		return
 	}
@@ -112,17 +111,6 @@ func (a *admission) rejectAbandoned(isAbandoned func(*newCommand) bool) {
 		a.reject(c.proposal, c.rejection)
 		return true
 	})
-}
-
-// hasCallerLeft reports whether nobody can receive the outcome of a proposal.
-func hasCallerLeft(done Completion) bool {
-	switch call := done.(type) {
-	case *blockingCall:
-		return call.isAbandoned.Load()
-	case *clients.Call:
-		return call.Caller().HasLeft()
-	}
-	return false
 }
 
 // hasOwnItems reports whether a sorted schema has every item of this server that a command may need.

@@ -39,8 +39,8 @@ func (a *admission) noteRejection(why error) {
 }
 
 // rejectionNotes returns the note about a recent rejection in any group.
-func (s *Server) rejectionNotes() []string {
-	if last := s.shared.rejection.Load(); last != nil && s.clock.Now()-last.at < rejectionNoteTime {
+func (s *shared) rejectionNotes(now time.Duration) []string {
+	if last := s.rejection.Load(); last != nil && now-last.at < rejectionNoteTime {
 		return []string{last.note}
 	}
 	return nil

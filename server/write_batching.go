@@ -86,21 +86,21 @@ const (
 // batch is waiting for them, it yields until they have. One yield is not enough even for two callers, because another
 // processor may still be running one of them.
 func (g *group) yieldToCallers(j *applyJob) {
-	callers := len(j.batch.Waiters)
+	callers, awaited := j.answered()
 	if callers <= 1 {
 		return
 	}
-	if !j.awaited {
+	if !awaited {
 		if callers <= callersPerYield {
 			runtime.Gosched()
 		}
 		return
 	}
-	g.inbox.yieldForProposals(callers, g.s.clock)
+	yieldForProposals(g.inbox, callers, g.s.clock)
 }
 
 // yieldForProposals yields at least once, and until that many more proposals have arrived or a limit is reached.
-func (b *inbox) yieldForProposals(callers int, clock Clock) {
+func yieldForProposals(b *inbox, callers int, clock Clock) {
 	queued := b.proposalCount()
 	enough := queued + callers
 	deadline := clock.Now() + time.Duration(callers)*yieldTimePerCaller

@@ -14,8 +14,8 @@ import (
 // them durable with one call and one sync. Saves that arrive while the disk is busy form the next batch.
 type logWriter struct {
 	log          persistentlog.PersistentLog
-	onSaved      func(now time.Duration) // called after each successful save
-	onFailure    func(error)             // called for the first failed save; no later save is attempted
+	onSaved      func(began, took time.Duration) // called after each successful save
+	onFailure    func(error)                     // called for the first failed save; no later save is attempted
 	mu           sync.Mutex
 	nonEmpty     *sync.Cond
 	queuedGroups []*group // the groups that have queued saves, each listed once
@@ -33,9 +33,8 @@ type logWriter struct {
 	saves, calls, bytes atomic.Uint64
 	running             atomic.Uint64 // the sequence number of the Save call in progress, or zero
 
-	clock       Clock
-	saveLatency *histogram      // the duration of each call to Save
-	lastSaves   [3]atomic.Int64 // the durations of the latest calls
+	clock     Clock
+	lastSaves [3]atomic.Int64 // the durations of the latest calls
 }
 
 type savedJob struct {
@@ -44,8 +43,8 @@ type savedJob struct {
 	lazy  uint32 // the result of lazyKinds for job
 }
 
-func newLogWriter(log persistentlog.PersistentLog, clock Clock, took *histogram, saved func(time.Duration), fail func(error)) *logWriter {
-	w := &logWriter{log: log, clock: clock, saveLatency: took, onSaved: saved, onFailure: fail, done: make(chan struct{})}
+func newLogWriter(log persistentlog.PersistentLog, clock Clock, saved func(began, took time.Duration), fail func(error)) *logWriter {
+	w := &logWriter{log: log, clock: clock, onSaved: saved, onFailure: fail, done: make(chan struct{})}
 	w.nonEmpty = sync.NewCond(&w.mu)
 	go w.run()
 	return w
@@ -70,7 +69,7 @@ func (w *logWriter) run() {
 		w.prefetchSaved()
 		for i := range w.jobs {
 			w.jobs[i].group.savesPending.Add(-1)
-			w.jobs[i].job.err = failed // Groups without a save get the same error, so a host can report it once.
+			w.jobs[i].job.setErr(failed) // Groups without a save get the same error, so a host can report it once.
 			w.jobs[i].lazy = lazyKinds(w.jobs[i].job)
 			w.jobs[i].group.inbox.addFinishedJob(w.jobs[i].job)
 		}
@@ -132,9 +131,8 @@ func (w *logWriter) save() (err error) {
 	err = w.log.Save(w.updates)
 	if err == nil {
 		took := w.clock.Now() - began
-		w.saveLatency.add(took)
 		w.lastSaves[w.calls.Load()%uint64(len(w.lastSaves))].Store(int64(took))
-		w.onSaved(began + took)
+		w.onSaved(began, took)
 		w.calls.Add(1)
 		w.saves.Add(uint64(len(w.jobs)))
 	} else {
@@ -158,7 +156,7 @@ func (w *logWriter) collectBatch() bool {
 	for ; taken < len(w.queuedGroups); taken++ {
 		g := w.queuedGroups[taken]
 		j := g.saves[0]
-		if len(w.updates) > 0 && bytes+j.bytes > persistentlog.SaveBytesMax {
+		if len(w.updates) > 0 && bytes+j.Bytes() > persistentlog.SaveBytesMax {
 			break
 		}
 		update, size, last := j.takePart()

@@ -78,6 +78,9 @@ func (j *saveJob) Finish(err error) {
 	j.err = err
 }
 
+// setErr is like Finish, for an error that already says what has failed.
+func (j *saveJob) setErr(err error) { j.err = err }
+
 // Step implements job.
 func (j *saveJob) Step() bool {
 	defer panics.Recover(func() string { return "save" }, &j.err)

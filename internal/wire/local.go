@@ -1,6 +1,10 @@
 package wire
 
-import "github.com/oarlock/oarlock/raft"
+import (
+	"sync/atomic"
+
+	"github.com/oarlock/oarlock/raft"
+)
 
 // LocalServer is implemented by a connection to a server in the same process. A client passes its proposals to the
 // server as values, and sends all other requests over the connection (design/clients.md#local-path).
@@ -34,4 +38,21 @@ type LocalTurn interface {
 	// RunForBlockedCaller is like Schedule, but may run the turn on the calling goroutine. The caller must hold no lock,
 	// and must not be inside a Completion callback.
 	RunForBlockedCaller()
+}
+
+// Caller identifies the client that has sent a query. It stays valid after the response. The zero value never leaves.
+type Caller struct {
+	Connection *Departures
+	ID         uint32
+}
+
+// Departures tells which requests of one connection nobody waits for.
+type Departures struct {
+	Any atomic.Bool          // false until the first one, so that ordinary queries take no lock
+	Has func(id uint32) bool // safe for concurrent use
+}
+
+// HasLeft reports whether the client has cancelled the request, or can no longer receive the response.
+func (c Caller) HasLeft() bool {
+	return c.Connection != nil && c.Connection.Any.Load() && c.Connection.Has(c.ID)
 }

@@ -1,23 +1,15 @@
 package clients
 
-// Caller identifies the sender of a query. Unlike a Call, it stays valid after the response. The zero value never leaves.
-type Caller struct {
-	conn *connection
-	id   uint32
-}
+import "github.com/oarlock/oarlock/internal/wire"
 
 // Caller returns the sender of this request. Call it before Complete.
-func (c *Call) Caller() Caller { return Caller{c.conn, c.id} }
+func (c *Call) Caller() wire.Caller { return wire.Caller{Connection: &c.conn.departures, ID: c.id} }
 
-// HasLeft reports whether the client has cancelled the request, or can no longer receive the response.
-func (c Caller) HasLeft() bool {
-	k := c.conn
-	if k == nil || !k.hasAbandoned.Load() {
-		return false
-	}
+// isAbandoned implements wire.Departures.Has.
+func (k *connection) isAbandoned(id uint32) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	return k.closed || k.cancelled[c.id]
+	return k.closed || k.cancelled[id]
 }
 
 // markCancelled records that nobody waits for a request. The caller holds mu.
@@ -27,5 +19,5 @@ func (k *connection) markCancelled(id uint32) {
 		k.cancelled = make(map[uint32]bool)
 	}
 	k.cancelled[id] = true
-	k.hasAbandoned.Store(true)
+	k.departures.Any.Store(true)
 }
