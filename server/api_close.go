@@ -1,13 +1,16 @@
 package server
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
 	"sync"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/internal/text/logqueue"
+	"github.com/oarlock/oarlock/raft"
 )
 
 // ErrStuck means that Close timed out waiting for a component of the server to stop. You may call Close again.
@@ -165,7 +168,7 @@ func (s *Server) shutDown(c *shutdownWaiter, closeParts bool) (failed error) {
 	s.mu.Unlock()
 	groups := s.sortedGroups()
 	for _, g := range groups {
-		g.inbox.stop(ErrClosed)
+		g.inbox.Stop(ErrClosed)
 		g.wake()
 	}
 	for _, g := range groups {
@@ -185,9 +188,9 @@ func (s *Server) shutDown(c *shutdownWaiter, closeParts bool) (failed error) {
 	s.pool.close()
 	c.wait(runAsync(s.pool.done.Wait), func() []error { return describeRunningJobs(groups) })
 	for _, g := range groups {
-		c.waitFor(runAsync(g.replica.applier.EndQueries), "the state machine of group %d is still running a query or a restore", g.id)
+		c.waitFor(runAsync(g.replica.Applier.EndQueries), "the state machine of group %d is still running a query or a restore", g.id)
 		if !c.timedOut { // after a timeout, a job may still be using the rollback's files
-			c.waitFor(runAsync(g.replica.applier.DiscardReplay), "group %d is still removing the files of a rollback", g.id)
+			c.waitFor(runAsync(g.replica.Applier.DiscardReplay), "group %d is still removing the files of a rollback", g.id)
 		}
 	}
 	s.deadlines.close()
@@ -237,19 +240,19 @@ func (l *jobQueue) isRunning() bool {
 // two maximum election timeouts, one for the election and one to learn its result, and to half of CloseTimeout. The
 // wait ends at once if no server can take over.
 func (s *Server) transferBeforeClose(c *shutdownWaiter) {
-	s.shared.problems.beginStopping()
+	s.shared.Problems.BeginStopping()
 	var left sync.WaitGroup
 	var timeout time.Duration
 	groups := s.sortedGroups()
 	for _, g := range groups {
-		timeout = max(timeout, 2*g.replica.electionTimeout())
+		timeout = max(timeout, 2*g.replica.ElectionTimeout())
 	}
 	timeout = min(timeout, s.options.CloseTimeout/2)
 	successorTimeout := s.options.CloseTimeout*3/4 - timeout
 	for _, g := range groups {
 		left.Add(1)
 		done := waitGroupCompletion{&left}
-		s.submitAdmin(g.id, done, func(in *inputs) { in.shutDown(successorTimeout, done) })
+		s.submitAdmin(g.id, done, func(in *replica.Inputs) { in.ShutDown(successorTimeout, done) })
 	}
 	timer, stop := s.clock.NewTimer(successorTimeout + timeout)
 	defer stop()
@@ -268,4 +271,85 @@ type waitGroupCompletion struct{ wg *sync.WaitGroup }
 func (l waitGroupCompletion) Complete([]byte, error) { l.wg.Done() }
 
 // isStopping reports whether Close was called.
-func (s *Server) isStopping() bool { return s.shared.problems.isStopping() }
+func (s *Server) isStopping() bool { return s.shared.Problems.IsStopping() }
+
+// closeSnapshotsMax is the number of groups that work at once. It bounds the work that is left when the time is up.
+const closeSnapshotsMax = 8
+
+// closeAnswer tells Close whether a group has had enough time.
+type closeAnswer struct {
+	group raft.GroupID
+	err   error
+	to    chan<- closeAnswer
+}
+
+// Complete implements Completion.
+func (a closeAnswer) Complete(_ []byte, err error) {
+	a.err = err
+	a.to <- a
+}
+
+// snapshotBeforeClose lets the replicas protect their latest entries, and warns of those for which the time is too short.
+// It begins with the groups that a restart would replay the most entries for.
+func (s *Server) snapshotBeforeClose(c *shutdownWaiter, until time.Duration) {
+	groups := slices.DeleteFunc(slices.Clone(s.sortedGroups()), func(g *group) bool { return !g.replica.Applier.Program().IsLayer() })
+	replayBytes := make(map[raft.GroupID]int64, len(groups))
+	measure := func() {
+		for _, g := range groups {
+			replayBytes[g.id] = g.replica.ReplayBytes()
+		}
+	}
+	if len(groups) == 0 || !c.waitFor(runAsync(measure), "a group is still processing events") {
+		return
+	}
+	slices.SortStableFunc(groups, func(a, b *group) int { return cmp.Compare(replayBytes[b.id], replayBytes[a.id]) })
+	inTime := s.requestCloseSnapshots(groups, until)
+	skipped := slices.DeleteFunc(groups, func(g *group) bool {
+		hadTime, asked := inTime[g.id]
+		neededNoTime := !asked && replayBytes[g.id] == 0
+		return hadTime || neededNoTime
+	})
+	if len(skipped) > 0 {
+		s.hub.publish([]Event{{Kind: EventProblem, Group: skipped[0].id, Err: fmt.Errorf("%w in %d of %d groups, so the next program "+
+			"executes their latest entries again; raise that setting, or run `oarlock snapshot` before an upgrade",
+			replica.ErrNoTimeForSnapshot, len(skipped), len(replayBytes))}})
+	}
+}
+
+// requestCloseSnapshots reports, for each group that it has asked, whether the time was enough.
+func (s *Server) requestCloseSnapshots(groups []*group, until time.Duration) map[raft.GroupID]bool {
+	request := replica.CloseSnapshotRequests(until, s.writer.recentSyncTime())
+	inTime, answers := make(map[raft.GroupID]bool), make(chan closeAnswer, closeSnapshotsMax)
+	timer, stop := s.clock.NewTimer(max(0, until-s.clock.Now()))
+	defer stop()
+	for batch := range slices.Chunk(groups, closeSnapshotsMax) {
+		for _, g := range batch {
+			inTime[g.id] = false
+			done := closeAnswer{group: g.id, to: answers}
+			s.submitAdmin(g.id, done, func(in *replica.Inputs) { request(in, done) })
+		}
+		for range batch {
+			select {
+			case a := <-answers:
+				inTime[a.group] = !errors.Is(a.err, replica.ErrNoTimeForSnapshot)
+			case <-timer: // the remaining requests are completed when their replicas stop
+				return inTime
+			}
+		}
+	}
+	return inTime
+}
+
+// saveLineagesAfterStop writes what the first few groups have not written yet, if the time until then surely suffices. The
+// replicas must have stopped.
+func (s *Server) saveLineagesAfterStop(until time.Duration) {
+	left, needed := closeSnapshotsMax, 2*replica.SyncsPerFile*s.writer.recentSyncTime()
+	for _, g := range s.sortedGroups() {
+		if left == 0 || s.clock.Now()+needed >= until {
+			return
+		}
+		if g.replica.SaveLineage() {
+			left--
+		}
+	}
+}

@@ -3,11 +3,9 @@ package server
 import (
 	"context"
 	"errors"
-	"fmt"
 	"sync"
 	"sync/atomic"
 
-	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server/internal/clients"
 )
@@ -16,7 +14,7 @@ import (
 // an arbitrary goroutine. A slow Complete can stall the whole group, so it must return quickly. It must neither block
 // nor call Server.Status. It may call Submit and SubmitQuery. It may retain result but must not modify it. A panic in
 // Complete stops the replica.
-type Completion interface {
+type Completion = interface {
 	Complete(result []byte, err error)
 }
 
@@ -28,15 +26,6 @@ type IndexCompletion interface {
 	// first executed or, if the server no longer knows that, the index of the retry. For a query, it is the last index applied to
 	// the state that was read. A Bounded query with MinIndex set to index sees a state that is at least as recent.
 	CompleteAt(index raft.Index, result []byte, err error)
-}
-
-// answer completes a call from within a turn. If the Completion panics, the replica stops at the end of the turn, and
-// the remaining calls are still completed.
-func (r *replica) answer(done Completion, result []byte, err error) {
-	var recovered error
-	defer func() { r.fail(recovered) }()
-	defer panics.Recover(func() string { return "a Completion" }, &recovered)
-	done.Complete(result, err)
 }
 
 // Proposal is a request to append an entry to the log. Its effect depends on Kind:
@@ -120,12 +109,6 @@ func (w *blockingCall) wait(ctx context.Context, lost error) ([]byte, error) {
 	w.pool.Put(w)
 	return a.result, a.err
 }
-
-// claimAnswer reports whether the caller is the first to claim a query, and must therefore complete it.
-func claimAnswer(taken *uint32) bool { return atomic.CompareAndSwapUint32(taken, 0, 1) }
-
-// errUnknownHung is the outcome of the proposals that wait for a hung state machine after its server has stepped down.
-var errUnknownHung = fmt.Errorf("%w: this server's state machine is unresponsive, and the server is no longer the leader", ErrUnknown)
 
 // hasCallerLeft reports whether nobody can receive the outcome of a proposal.
 func hasCallerLeft(done Completion) bool {

@@ -8,114 +8,77 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/internal/text/logqueue"
 	"github.com/oarlock/oarlock/raft"
 )
 
-// EventKind is the kind of an Event.
-type EventKind uint8
+// EventKind is the kind of an Event. Its String method returns the name that appears in log messages.
+type EventKind = replica.EventKind
 
 // The event kinds. Each comment mentions the Event fields that are set in addition to Group and Term.
 const (
 	// EventTrace reports a step of the consensus algorithm, for debugging. Trace describes the step.
-	EventTrace EventKind = iota + 1
+	EventTrace EventKind = replica.EventTrace
 	// EventRole means that this server's role has changed to Role. Server is the leader, or 0 if unknown.
-	EventRole
+	EventRole EventKind = replica.EventRole
 	// EventLeader means that the leader has changed. Server is the new leader, or 0 if there is none.
-	EventLeader
+	EventLeader EventKind = replica.EventLeader
 	// EventMembership means that the log entry at Index has changed the membership.
-	EventMembership
+	EventMembership EventKind = replica.EventMembership
 	// EventSnapshot means that a snapshot covering the log up to Index is now durable.
-	EventSnapshot
+	EventSnapshot EventKind = replica.EventSnapshot
 	// EventSnapshotFetch means that this server has started to fetch the snapshot at Index from Server.
-	EventSnapshotFetch
+	EventSnapshotFetch EventKind = replica.EventSnapshotFetch
 	// EventInstalled means that the state machine was restored from the fetched snapshot at Index.
-	EventInstalled
+	EventInstalled EventKind = replica.EventInstalled
 	// EventCompacted means that the log entries up to Index were deleted.
-	EventCompacted
+	EventCompacted EventKind = replica.EventCompacted
 	// EventDropped means that a message from Server was discarded. Err is the reason.
-	EventDropped
+	EventDropped EventKind = replica.EventDropped
 	// EventProblem reports a problem, which Err describes. Either the server retries the operation, or an operator must
 	// intervene. The event is also emitted when a full disk no longer blocks commands, and when a replica has caught up
 	// after a failed snapshot fetch; the message then starts with "resolved:".
-	EventProblem
+	EventProblem EventKind = replica.EventProblem
 	// EventFenced means that the replica has stopped. Err is the failure, or ErrClosed if the server was closed.
-	EventFenced
+	EventFenced EventKind = replica.EventFenced
 	// EventDroppedEvents means that the subscriber was too slow. Dropped is the number of events that it missed.
-	EventDroppedEvents
+	EventDroppedEvents EventKind = replica.EventDroppedEvents
 	// EventSlowApply means that the state machine took at least Options.SlowApplyMin to execute a batch of entries.
 	// Index is the last entry of the batch, and Elapsed is the time taken.
 	//
 	// The event is also emitted repeatedly while a state machine call is blocked for longer
 	// than an election timeout. In that case, Index is the entry being executed, and Err describes the impact on the
 	// group.
-	EventSlowApply
+	EventSlowApply EventKind = replica.EventSlowApply
 	// EventChangeEnded means that a membership change completed with the entry at Index. Only the leader reports it.
-	EventChangeEnded
+	EventChangeEnded EventKind = replica.EventChangeEnded
 	// EventChangeAborted means that a membership change was aborted. Index is the change's last log entry, and Err is
 	// the reason. Server is the new member that caused the failure, or 0 if none did.
-	EventChangeAborted
+	EventChangeAborted EventKind = replica.EventChangeAborted
 	// EventTransferEnded means that a leadership transfer to Server has finished. Err is nil on success, and otherwise
 	// matches ErrTransferFailed or ErrUnknown.
-	EventTransferEnded
+	EventTransferEnded EventKind = replica.EventTransferEnded
 	// EventRemoved means that this server was removed from the group. Index is the log index of the latest committed
 	// membership known to this server. Err tells the operator what to do.
-	EventRemoved
+	EventRemoved EventKind = replica.EventRemoved
 	// EventRollback means that the log entry at Index has rolled the state back to a backup.
-	EventRollback
+	EventRollback EventKind = replica.EventRollback
 	// EventDifference means that a state check has found a difference, which Err describes. Index is the last entry of the
 	// range in which it arose. If Err is nil, all differences in the group have been resolved.
-	EventDifference
+	EventDifference EventKind = replica.EventDifference
 	// EventQuarantine means that this server's replica is now quarantined, for the reason in Err. If Err is nil, the
 	// quarantine has ended.
-	EventQuarantine
+	EventQuarantine EventKind = replica.EventQuarantine
 	// EventUpgrade means that this replica now runs Version of the application, at Level of oarlock's rules. It is emitted when
 	// the replica starts, and after the group rises to a level, is held or released, or activates a version or a schema.
-	EventUpgrade
+	EventUpgrade EventKind = replica.EventUpgrade
 )
 
-var eventNames = [...]string{
-	EventTrace: "trace", EventRole: "role", EventLeader: "leader", EventMembership: "membership", EventSnapshot: "snapshot",
-	EventSnapshotFetch: "snapshot fetch", EventInstalled: "installed", EventCompacted: "compacted", EventDropped: "dropped message",
-	EventProblem: "trouble", EventFenced: "stopped after a failure", EventDroppedEvents: "dropped events",
-	EventSlowApply: "slow apply", EventChangeEnded: "membership change ended", EventChangeAborted: "membership change given up",
-	EventTransferEnded: "leadership transfer ended", EventRemoved: "removed", EventRollback: "set back to a backup",
-	EventDifference: "replicas differ", EventQuarantine: "quarantined",
-	EventUpgrade: "active version",
-}
-
-// String returns the name of the event kind as it appears in log messages.
-func (k EventKind) String() string {
-	if int(k) < len(eventNames) && eventNames[k] != "" {
-		return eventNames[k]
-	}
-	return "event"
-}
-
-// Event is something that happened on this server. The comment on each EventKind constant lists the fields that are
-// set.
-type Event struct {
-	Kind    EventKind
-	Group   raft.GroupID
-	Term    raft.Term
-	Index   raft.Index
-	Role    raft.Role
-	Server  raft.ServerID
-	Err     error
-	Trace   raft.Trace
-	Dropped uint64
-	Elapsed time.Duration
-	Version uint64
-	Level   uint64 `json:",omitempty" msgpack:",omitempty"`
-}
-
-func (r *replica) emitEvent(e Event) {
-	e.Group = r.group.ID
-	if e.Term == 0 {
-		e.Term = r.term
-	}
-	r.work.Events = append(r.work.Events, e)
-}
+// Event is something that happened on this server. Its fields are Kind, Group, Term, Index, Role, Server, Err, Trace,
+// Dropped, Elapsed, Version and Level; [replica.Event] has their types. The comment on each EventKind constant lists
+// the fields that are set.
+type Event = replica.Event
 
 // Subscription is a bounded queue of events. A slow subscriber never delays the server: while the queue is full, new
 // events are dropped, and a later EventDroppedEvents reports how many.
@@ -187,7 +150,7 @@ func (h *eventHub) remove(s *Subscription) {
 func (h *eventHub) publish(events []Event) {
 	h.counts.add(events)
 	for i := range events {
-		if changed := h.watcher.Load(); changed != nil && concernsPlacement(events[i].Kind) {
+		if changed := h.watcher.Load(); changed != nil && replica.ConcernsPlacement(events[i].Kind) {
 			(*changed)(events[i].Group)
 		}
 	}
@@ -237,7 +200,7 @@ func (h *eventHub) close() {
 
 // eventCounts counts a server's events by kind, even if there is no subscriber.
 type eventCounts struct {
-	kinds     [len(eventNames)]atomic.Uint64
+	kinds     [replica.EventKinds]atomic.Uint64
 	elections atomic.Uint64
 }
 
@@ -383,4 +346,32 @@ func logEvent(log *slog.Logger, e Event, routine bool) {
 		}
 	}
 	log.LogAttrs(context.Background(), level, message, attrs...)
+}
+
+// eventRelay delivers the events of the servers that one node runs in turn. Its subscriptions outlive those servers.
+type eventRelay struct{ hub eventHub }
+
+// NewEventRelay returns a relay that receives the server's events from now on.
+func (p placement) NewEventRelay() *eventRelay {
+	relay := new(eventRelay)
+	p.s.hub.relay.Store(relay)
+	return relay
+}
+
+// Follow makes the relay receive all events of the server that is opened with o, including those during Open.
+func (r *eventRelay) Follow(o *Options) { o.relay = r }
+
+// Subscribe returns a subscription that buffers up to size events.
+func (r *eventRelay) Subscribe(size int) *Subscription { return r.hub.subscribe(size) }
+
+// Close ends all subscriptions.
+func (r *eventRelay) Close() { r.hub.close() }
+
+// publish leaves out that a server was closed, because its node may keep running.
+func (r *eventRelay) publish(events []Event) {
+	for i := range events {
+		if e := &events[i]; e.Kind != EventFenced || !errors.Is(e.Err, ErrClosed) {
+			r.hub.publish(events[i : i+1])
+		}
+	}
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -70,9 +71,9 @@ func (s *Server) closeGroup(ctx context.Context, g *group) (last GroupStatus, er
 		if !g.noSuccessor.Load() {
 			s.transferBeforeStop(ctx, g)
 		}
-		g.closedCommit = g.replica.logState().savedCommit // read this now, because the replica forgets what it has saved when it stops
+		g.closedCommit = g.replica.LogState().SavedCommit // read this now, because the replica forgets what it has saved when it stops
 		s.groups.beginRemoval(g)
-		g.inbox.stop(ErrClosed)
+		g.inbox.Stop(ErrClosed)
 		g.wake()
 	}
 	if err := s.awaitJobs(ctx, g); err != nil {
@@ -87,15 +88,15 @@ func (s *Server) closeGroup(ctx context.Context, g *group) (last GroupStatus, er
 	s.unopened.set(g.id, last.Born && !last.Removed)
 	s.groups.remove(g)
 	s.setPeers(g, nil)
-	s.shared.forgetClosed(g.id)
+	s.shared.ForgetClosed(g.id)
 	return last, nil
 }
 
 // transferBeforeStop gives a leader two election timeouts to transfer leadership. The group is closed in any case.
 func (s *Server) transferBeforeStop(ctx context.Context, g *group) {
 	left := make(barrierCompletion, 1)
-	s.submitAdmin(g.id, left, func(in *inputs) { in.shutDown(0, left) })
-	timer, stop := s.clock.NewTimer(2 * g.replica.electionTimeout())
+	s.submitAdmin(g.id, left, func(in *replica.Inputs) { in.ShutDown(0, left) })
+	timer, stop := s.clock.NewTimer(2 * g.replica.ElectionTimeout())
 	defer stop()
 	select {
 	case <-left:
@@ -120,9 +121,9 @@ func (s *Server) awaitJobs(ctx context.Context, g *group) error {
 	if err := await(g.stopped, "the replica is still processing events"); err != nil {
 		return err
 	}
-	g.replica.turnMu.Lock()
+	g.replica.TurnMu.Lock()
 	fetched := g.fetchDone
-	g.replica.turnMu.Unlock()
+	g.replica.TurnMu.Unlock()
 	if fetched != nil {
 		if err := await(fetched, "a snapshot is still being fetched"); err != nil {
 			return err
@@ -139,8 +140,8 @@ func (s *Server) awaitJobs(ctx context.Context, g *group) error {
 	}
 	if g.released == nil {
 		g.released = runAsync(func() {
-			g.replica.applier.EndQueries()
-			g.replica.applier.DiscardReplay()
+			g.replica.Applier.EndQueries()
+			g.replica.Applier.DiscardReplay()
 		})
 	}
 	return await(g.released, "the state machine is still running a query")
@@ -169,4 +170,53 @@ func (s *Server) loadGroup(id raft.GroupID) (stored persistentlog.State, err err
 		s.stopAfterStoreFailure(err)
 	}
 	return stored, err
+}
+
+// EraseGroup closes a group, and deletes the group's snapshots and committed entries from this server. The server must know that
+// it was removed from the group (GroupStatus.Removed). Otherwise the error matches ErrChangeUnsafe, and nothing is deleted. If
+// the call fails or the process ends, call it again. If the store has no data for the group, the call does nothing.
+//
+// If the state machine has its own storage, delete that after EraseGroup has returned nil. The server never uses that
+// state again.
+//
+// The store keeps the group's bootstrap record, its vote and the position of its log, so it never bootstraps the group
+// again, whatever GroupOptions.Founders says. To make the server a member again, open the group and add the server.
+func (s *Server) EraseGroup(ctx context.Context, id raft.GroupID) error {
+	if err := s.withGroupReserved(ctx, id, func() error { return s.eraseGroup(ctx, id) }); err != nil {
+		return fmt.Errorf("server: erase group %d: %w", id, err)
+	}
+	return nil
+}
+
+func (s *Server) eraseGroup(ctx context.Context, id raft.GroupID) error {
+	if err := s.checkOwnID(id); err != nil {
+		return err
+	}
+	removed := false
+	if g := s.group(id); g != nil {
+		if err := g.replica.CheckErasable(); err != nil {
+			return err
+		}
+		// Check the removal again after the replica has stopped, because the server may have been added back in the meantime.
+		last, err := s.closeGroup(ctx, g)
+		if err != nil {
+			return err
+		}
+		if removed = last.Removed; last.Born && !removed {
+			return fmt.Errorf("%w; it was added again during this call, so open the group again", replica.ErrStillMember)
+		}
+	}
+	return s.noteErasure(id, s.shared.EraseStored(id, removed, s.writer.saveNow))
+}
+
+// noteErasure records the outcome of erasing a stored group, and returns its error.
+func (s *Server) noteErasure(id raft.GroupID, err error) error {
+	if s.shared.FinishErasure(id, err) {
+		s.stopAfterStoreFailure(err)
+	}
+	if err == nil {
+		s.unopened.set(id, false)
+		s.awaited.set(id, false, s.clock.Now())
+	}
+	return err
 }

@@ -2,13 +2,12 @@ package server
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"log/slog"
-	"math"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
@@ -218,7 +217,7 @@ func (o Options) withDefaults() Options {
 // Validate returns an error for the first missing component, invalid setting or pair of conflicting settings.
 func (o Options) Validate() error {
 	c := o.replicaConfig()
-	if err := c.validate(); err != nil {
+	if err := c.Validate(); err != nil {
 		return err
 	}
 	o = o.withDefaults()
@@ -243,63 +242,17 @@ func (o Options) Validate() error {
 		return err
 	}
 	if o.Group.ID != 0 {
-		return o.Group.validate(o.Witness)
+		return o.Group.replicaOptions().Validate(o.Witness)
 	}
 	return nil
-}
-
-const electionTimeoutMinDefault = 300 * time.Millisecond
-
-func (g GroupOptions) withDefaults() GroupOptions {
-	g.ElectionTimeoutMin = cmp.Or(g.ElectionTimeoutMin, electionTimeoutMinDefault)
-	g.ElectionTimeoutMax = cmp.Or(g.ElectionTimeoutMax, 2*g.ElectionTimeoutMin)
-	g.HeartbeatInterval = cmp.Or(g.HeartbeatInterval, g.ElectionTimeoutMin/5)
-	g.SnapshotReplayTime = cmp.Or(g.SnapshotReplayTime, defaultSnapshotReplayTime)
-	g.SnapshotLogBytes = cmp.Or(g.SnapshotLogBytes, 256<<20)
-	g.SnapshotKeepBytes = cmp.Or(g.SnapshotKeepBytes, 1<<30)
-	g.CheckInterval = cmp.Or(g.CheckInterval, 4*time.Second)
-	// This limit also bounds batches: a batch takes no more commands from one session than the session can cache results for.
-	g.Limits.SessionResultBytes = cmp.Or(g.Limits.SessionResultBytes, 32<<20)
-	g.Limits = apply.LimitsWithDefaults(g.Limits)
-	return g
 }
 
 // Validate returns an error for the first invalid setting or pair of conflicting settings.
-func (g GroupOptions) Validate() error { return g.validate(false) }
-
-func (g GroupOptions) validate(isWitness bool) error {
-	if g.ID == 0 {
-		return errors.New("server: GroupOptions.ID is 0; use raft.DefaultGroup")
-	}
-	if isWitness {
-		g.StateMachine = nil
-	} else if g.StateMachine == nil {
-		return fmt.Errorf("server: group %d has no StateMachine", g.ID)
-	}
-	program := apply.ProgramOf(g.StateMachine)
-	if err := program.Validate(); err != nil {
-		return fmt.Errorf("server: group %d: %w", g.ID, err)
-	}
-	g = g.withDefaults()
-	switch {
-	case g.ElectionTimeoutMin <= 0 || g.ElectionTimeoutMax <= g.ElectionTimeoutMin:
-		return fmt.Errorf("server: group %d: ElectionTimeoutMax (%v) must be longer than ElectionTimeoutMin (%v)", g.ID, g.ElectionTimeoutMax, g.ElectionTimeoutMin)
-	case g.HeartbeatInterval <= 0 || g.HeartbeatInterval*3 > g.ElectionTimeoutMin:
-		return fmt.Errorf("server: group %d: HeartbeatInterval (%v) must be at most a third of ElectionTimeoutMin (%v)", g.ID, g.HeartbeatInterval, g.ElectionTimeoutMin)
-	case g.JoinTimeout < 0:
-		return fmt.Errorf("server: group %d: JoinTimeout (%v) must not be negative", g.ID, g.JoinTimeout)
-	case g.SnapshotReplayTime < 0 || g.SnapshotLogBytes < 0 || g.SnapshotKeepBytes < 0:
-		return fmt.Errorf("server: group %d: SnapshotReplayTime (%v), SnapshotLogBytes (%d) and SnapshotKeepBytes (%d) must not be negative",
-			g.ID, g.SnapshotReplayTime, g.SnapshotLogBytes, g.SnapshotKeepBytes)
-	case g.Limits.SessionExpiryNanos < 0 || g.Limits.ResultBytesMax > math.MaxInt32:
-		return fmt.Errorf("server: group %d: SessionExpiryNanos (%d) must not be negative and ResultBytesMax (%d) must be below 2 GiB", g.ID, g.Limits.SessionExpiryNanos, g.Limits.ResultBytesMax)
-	}
-	return nil
-}
+func (g GroupOptions) Validate() error { return g.replicaOptions().Validate(false) }
 
 // replicaConfig returns the settings that replicas need, with their defaults.
-func (o Options) replicaConfig() config {
-	return config{
+func (o Options) replicaConfig() replica.Config {
+	return replica.Config{
 		Log:                       o.Log,
 		Snapshots:                 o.Snapshots,
 		Transport:                 o.Transport,
@@ -307,8 +260,8 @@ func (o Options) replicaConfig() config {
 		Witness:                   o.Witness,
 		Answering:                 o.Answering,
 		Seed:                      o.Seed,
-		runID:                     o.runID,
-		processBuild:              o.processBuild,
+		RunID:                     o.runID,
+		ProcessBuild:              o.processBuild,
 		CommandBytesMax:           o.CommandBytesMax,
 		BlockBytesMax:             o.BlockBytesMax,
 		FrameBytesMax:             o.FrameBytesMax,
@@ -322,5 +275,29 @@ func (o Options) replicaConfig() config {
 		UnappliedBytesMax:         o.UnappliedBytesMax,
 		UnappliedServerBytesMax:   o.UnappliedServerBytesMax,
 		WaitersMax:                o.WaitersMax,
-	}.withDefaults()
+	}.WithDefaults()
+}
+
+// replicaOptions returns the same settings in the type of package replica.
+func (g GroupOptions) replicaOptions() replica.GroupOptions {
+	return replica.GroupOptions{
+		ID:                 g.ID,
+		StateMachine:       g.StateMachine,
+		Founders:           g.Founders,
+		Limits:             g.Limits,
+		InternalKeepsLevel: g.InternalKeepsLevel,
+		ElectionTimeoutMin: g.ElectionTimeoutMin,
+		ElectionTimeoutMax: g.ElectionTimeoutMax,
+		HeartbeatInterval:  g.HeartbeatInterval,
+		EarlyElections:     g.EarlyElections,
+		NoQueryTrials:      g.NoQueryTrials,
+		Priority:           g.Priority,
+		ClockDriftPPM:      g.ClockDriftPPM,
+		JoinTimeout:        g.JoinTimeout,
+		SnapshotReplayTime: g.SnapshotReplayTime,
+		SnapshotLogBytes:   g.SnapshotLogBytes,
+		SnapshotKeepBytes:  g.SnapshotKeepBytes,
+		CheckInterval:      g.CheckInterval,
+		Loaded:             apply.LoadedOf(&g),
+	}
 }

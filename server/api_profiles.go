@@ -5,9 +5,10 @@ import (
 	"slices"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/replica"
+	"github.com/oarlock/oarlock/internal/replica/profiles"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
-	"github.com/oarlock/oarlock/server/internal/profiles"
 )
 
 // Profile is what a member announces about itself, such as the address of the application's own API. Its fields are Name, a
@@ -26,15 +27,15 @@ const MarkWitness = wire.MarkWitness
 // profile are left out. The profile of a member that is down is the last one that it announced. The caller owns the result.
 func (s *Server) Profiles(group raft.GroupID) map[raft.ServerID]Profile {
 	found := make(map[raft.ServerID]Profile)
-	if g := s.group(group); g != nil && s.shared.profiles.Any() {
-		s.shared.profiles.Collect(g.status().Membership, found)
+	if g := s.group(group); g != nil && s.shared.Profiles.Any() {
+		s.shared.Profiles.Collect(g.status().Membership, found)
 	}
 	return found
 }
 
 // clientProfiles returns the profiles for a status response. It includes this server's, even if it is not a member.
 func (s *Server) clientProfiles(groups []wire.ClientGroup) (list []wire.ClientProfile) {
-	if !s.shared.profiles.Any() {
+	if !s.shared.Profiles.Any() {
 		return nil
 	}
 	found, self := make(map[raft.ServerID]Profile), s.shared.Identity()
@@ -42,7 +43,7 @@ func (s *Server) clientProfiles(groups []wire.ClientGroup) (list []wire.ClientPr
 		maps.Copy(found, s.Profiles(raft.GroupID(g.Group)))
 	}
 	delete(found, self.Server) // This entry may belong to the server's previous store, if a membership still lists it.
-	s.shared.profiles.Collect(raft.Membership{Voters: []raft.Member{{ID: self.Server, Store: self.Store}}}, found)
+	s.shared.Profiles.Collect(raft.Membership{Voters: []raft.Member{{ID: self.Server, Store: self.Store}}}, found)
 	for _, id := range slices.Sorted(maps.Keys(found)) {
 		list = append(list, wire.ClientProfile{ID: uint64(id), Profile: found[id]})
 	}
@@ -53,14 +54,17 @@ func (s *Server) clientProfiles(groups []wire.ClientGroup) (list []wire.ClientPr
 type profileHost struct{ *Server }
 
 func (h profileHost) Now() time.Duration { return h.clock.Now() }
-func (h profileHost) Go(f func())        { h.pool.run(f) }
-func (h profileHost) Changed()           { h.wakeGroup(raft.DefaultGroup) }
-func (h profileHost) Report(err error)   { h.hub.publish([]Event{{Kind: EventProblem, Err: err}}) }
+
+func (h profileHost) Go(f func()) { h.pool.run(f) }
+
+func (h profileHost) Changed() { h.wakeGroup(raft.DefaultGroup) }
+
+func (h profileHost) Report(err error) { h.hub.publish([]Event{{Kind: EventProblem, Err: err}}) }
 
 func (h profileHost) Reply(to *raft.Message, notices []profiles.Notice) {
 	var messages []raft.Message
 	for i := range notices {
-		messages = h.appendNotice(messages, to.Group, senderOf(to), topicProfile, &notices[i])
+		messages = h.appendNotice(messages, to.Group, replica.SenderOf(to), replica.TopicProfile, &notices[i])
 	}
 	if len(messages) > 0 {
 		h.options.Transport.Send(messages)

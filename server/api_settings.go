@@ -119,7 +119,7 @@ func (s *Server) compareSettings(leader raft.ServerID, own, theirs map[string]st
 		note = fmt.Errorf("the settings differ from those of server %d: %s", leader, strings.Join(others, ", "))
 	}
 	s.SetProblem("different rights", problem)
-	s.shared.notes.set("different settings", note)
-	s.shared.notes.set("different revocations", revoked)
-	s.shared.notes.set("different authorities", authorities)
+	s.shared.Notes.Set("different settings", note)
+	s.shared.Notes.Set("different revocations", revoked)
+	s.shared.Notes.Set("different authorities", authorities)
 }

@@ -4,12 +4,14 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/replica"
 )
 
 func TestLeaderThatSendsNoDigestOfItsTLSFilesMatches(t *testing.T) {
-	s, own := &Server{shared: new(shared)}, map[string]string{revokedKey: "1", authoritiesKey: "1"}
+	s, own := &Server{shared: new(replica.Shared)}, map[string]string{revokedKey: "1", authoritiesKey: "1"}
 	s.compareSettings(1, own, map[string]string{revokedKey: "2", authoritiesKey: "2"})
-	require.Len(t, s.shared.notes.messages(), 2)
+	require.Len(t, s.shared.Notes.Messages(), 2)
 	s.compareSettings(2, own, nil)
-	require.Empty(t, s.shared.notes.messages())
+	require.Empty(t, s.shared.Notes.Messages())
 }

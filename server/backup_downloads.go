@@ -11,6 +11,7 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/internal/system/errno"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
@@ -26,7 +27,7 @@ type openBackup struct {
 	group      raft.GroupID
 	began      time.Time // the backup has every write that was acknowledged before this time
 	log        persistentlog.PersistentLog
-	hold       *logHold // keeps the backup's entries from being compacted; nil for a backup without history
+	hold       *replica.LogHold // keeps the backup's entries from being compacted; nil for a backup without history
 	file       io.ReadCloser
 	next, last raft.Index // these entries remain to be written
 
@@ -74,7 +75,7 @@ func (s *Server) newDownload(group raft.GroupID, source downloads.Source, inQuar
 		if err != nil {
 			return err
 		}
-		if err := g.replica.applier.Refusal(); err != nil && !inQuarantine {
+		if err := g.replica.Applier.Refusal(); err != nil && !inQuarantine {
 			return fmt.Errorf("%w: %w", ErrBackup, err)
 		}
 		return nil
@@ -119,7 +120,7 @@ func (s *Server) submitDownload(
 // takeBackupSnapshot is like TakeSnapshot, but the snapshot can be paced.
 func (g *group) takeBackupSnapshot(paced bool) error {
 	taken := make(barrierCompletion, 1)
-	if err := g.inbox.addSnapshotRequest(forBackup(taken, paced)); err != nil {
+	if err := g.inbox.AddSnapshotRequest(replica.ForBackup(taken, paced)); err != nil {
 		return err
 	}
 	g.wake()
@@ -156,8 +157,8 @@ func (s *Server) beginBackup(group raft.GroupID, history, paced bool, watch *bac
 		if err == nil {
 			return b, nil
 		}
-		mayLackSnapshot := g.replica.mayLackHistoryBase()
-		if !errors.Is(err, errNoBackupSnapshot) || !mayLackSnapshot {
+		mayLackSnapshot := g.replica.MayLackHistoryBase()
+		if !errors.Is(err, replica.ErrNoBackupSnapshot) || !mayLackSnapshot {
 			return nil, fmt.Errorf("%w: %w", ErrBackup, err)
 		}
 	}
@@ -212,14 +213,14 @@ func (s *Server) beginHistoryBackup(g *group, last raft.Index, began time.Time) 
 	if err := s.awaitSaved(g, last, savedWaitMax); err != nil {
 		return nil, err
 	}
-	b := &openBackup{group: g.id, began: began, hold: g.replica.holdLog()}
+	b := &openBackup{group: g.id, began: began, hold: g.replica.HoldLog()}
 	defer func() {
 		if b.writer == nil {
 			b.Close()
 		}
 	}()
 	var base raft.SnapshotMeta
-	if base, b.file, err = g.replica.openHistoryBase(b.hold, last); err != nil {
+	if base, b.file, err = g.replica.OpenHistoryBase(b.hold, last); err != nil {
 		return nil, err
 	}
 	b.next, b.last = base.Index+1, max(last, base.Index)
@@ -240,7 +241,7 @@ func (s *Server) writeBackupHeader(b *openBackup, meta raft.SnapshotMeta, moment
 	}
 	id := s.shared.Identity()
 	info := backup.Info{Cluster: id.Cluster, Server: id.Server, Taken: b.began, Snapshot: meta, Last: b.last, Moments: moments}
-	info.Application, info.Version = apply.Application(g.replica.options.StateMachine)
+	info.Application, info.Version = apply.Application(g.replica.Options.StateMachine)
 	info.Unnamed, info.History = info.Application == "", g.status().History
 	b.log, b.copyBuffer = s.options.Log, make([]byte, backupPieceBytes)
 	b.writer, err = backup.NewWriter(&b.written, info)
@@ -256,9 +257,9 @@ func (s *Server) openBackupSnapshot(group raft.GroupID, applied raft.Index) (met
 	for range 3 { // compaction may remove the chosen snapshot before it is opened
 		list, listErr := s.options.Snapshots.List(group)
 		if len(list) == 0 || list[0].Index < applied {
-			return meta, nil, errors.Join(fmt.Errorf("%w: %w", ErrBackup, errNoBackupSnapshot), listErr)
+			return meta, nil, errors.Join(fmt.Errorf("%w: %w", ErrBackup, replica.ErrNoBackupSnapshot), listErr)
 		}
-		if err := g.replica.checkServable(list[0].Index); err != nil {
+		if err := g.replica.CheckServable(list[0].Index); err != nil {
 			return meta, nil, fmt.Errorf("%w: %w", ErrBackup, err)
 		}
 		if file, err = s.options.Snapshots.Open(list[0], 0); !errors.Is(err, persistentlog.ErrNoSnapshot) {
@@ -268,11 +269,6 @@ func (s *Server) openBackupSnapshot(group raft.GroupID, applied raft.Index) (met
 	return meta, nil, err
 }
 
-var (
-	errNoBackupSnapshot = errors.New("this server has no snapshot on which to base the backup")
-	errStateReplaced    = errors.New("the state was replaced after the snapshot")
-)
-
 // Close implements downloads.Source. It closes the snapshot file and allows the backup's log entries to be compacted. b
 // may be nil.
 func (b *openBackup) Close() {
@@ -280,7 +276,7 @@ func (b *openBackup) Close() {
 		return
 	}
 	b.copyBuffer = nil
-	b.hold.release()
+	b.hold.Release()
 	if b.file != nil {
 		_ = b.file.Close() // the file was only read, so a failure loses nothing
 		b.file = nil
@@ -342,3 +338,17 @@ func (b *openBackup) writePiece() error {
 	_, err := b.writer.Close()
 	return err
 }
+
+// pinSnapshot keeps a sync point from removing the newest snapshot, until release is called. Call it before requesting
+// the snapshot, and release it once the file is open.
+func (g *group) pinSnapshot() (release func()) {
+	if !g.replica.AddSnapshotPins(1) {
+		return func() {}
+	}
+	return func() {
+		g.replica.AddSnapshotPins(-1)
+		g.requestTurn()
+	}
+}
+
+var errWitnessBackup = fmt.Errorf("%w: %w", ErrBackup, wire.ErrWitness)

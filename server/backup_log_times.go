@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -34,12 +35,12 @@ type timeline struct {
 func newTimeline(a anchor, index raft.Index, term raft.Term, clusterTime int64) *timeline {
 	t := &timeline{anchor: a, index: index}
 	if at := a.wallTime(term, clusterTime); !at.IsZero() {
-		t.at = at.Add(anchorTolerance)
+		t.at = at.Add(replica.AnchorTolerance)
 	}
 	return t
 }
 
-// wallTime returns the time at which the leader appended an entry, to within anchorTolerance. It returns zero if the
+// wallTime returns the time at which the leader appended an entry, to within AnchorTolerance. It returns zero if the
 // anchor belongs to another term.
 func (a anchor) wallTime(term raft.Term, clusterTime int64) time.Time {
 	if a.term == 0 || a.term != term {
@@ -65,7 +66,7 @@ func (t *timeline) add(b raft.Block) {
 	}
 	t.index, t.at = b.Next()-1, at
 	if _, exact := wire.WallTimeOf(b); !exact && !at.IsZero() {
-		t.at = at.Add(anchorTolerance)
+		t.at = at.Add(replica.AnchorTolerance)
 	}
 }
 
@@ -80,7 +81,7 @@ func (t *timeline) finish(through, seen time.Time) {
 
 func (t *timeline) addMoment(from, next time.Time) {
 	t.moments = backup.MergeMoments(t.moments, backup.Moment{
-		Index: t.index, Time: from.UTC(), Until: next.Add(backup.Accuracy - anchorTolerance).UTC(),
+		Index: t.index, Time: from.UTC(), Until: next.Add(backup.Accuracy - replica.AnchorTolerance).UTC(),
 	})
 	if len(t.moments) >= momentsMax {
 		t.moments = slices.Delete(t.moments, 0, momentsMax/8)
@@ -118,7 +119,7 @@ func (l logScanner) scan(from, to raft.Index, use func(raft.Block)) error {
 func (l logScanner) findAnchor(index raft.Index, term raft.Term) (anchor, error) {
 	var found anchor
 	bytes, inTerm := 0, true
-	for end, step := index+1, raft.Index(8); end > l.first && inTerm && bytes <= 2*anchorBytesMax; step *= 2 {
+	for end, step := index+1, raft.Index(8); end > l.first && inTerm && bytes <= 2*replica.AnchorBytesMax; step *= 2 {
 		from := end - min(step, end-l.first)
 		err := l.scan(from, end, func(b raft.Block) {
 			found, inTerm = found.after(b), inTerm && b.Term() == term
@@ -152,7 +153,7 @@ func (l logScanner) timesAfter(base raft.SnapshotMeta, last raft.Index) (*timeli
 
 // logScanner returns a scanner for the group's log. Its scans are cancelled when the replica stops.
 func (g *group) logScanner() logScanner {
-	return logScanner{ctx: g.replica.ctx, log: g.s.options.Log, group: g.id, first: g.replica.logState().first}
+	return logScanner{ctx: g.replica.Ctx, log: g.s.options.Log, group: g.id, first: g.replica.LogState().First}
 }
 
 // backupMoments returns the Moments of a backup with history. The entries up to last must be committed and saved, and
@@ -179,4 +180,19 @@ func (s *Server) now() time.Time {
 		return time.Now()
 	}
 	return s.options.WallClock()
+}
+
+// anchor relates the cluster time of one term to wall time. The zero value applies to no entry.
+type anchor struct {
+	term  raft.Term
+	epoch int64 // wall time minus cluster time, in nanoseconds
+}
+
+// wallTime returns the time for a turn's inputs. The turn's proposals have all arrived and none is acknowledged yet, so
+// this time is right for them however long the turn takes.
+func (s *Server) wallTime() int64 {
+	if s.options.WallClock == nil {
+		return 0
+	}
+	return s.options.WallClock().UnixNano()
 }

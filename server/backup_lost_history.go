@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server/internal/clients"
@@ -14,9 +15,9 @@ import (
 func (b clientBackend) submitClientBarrier(group raft.GroupID, seen wire.Seen, c *clients.Call) {
 	var done Completion = c
 	if g := b.group(group); g != nil && seen != (wire.Seen{}) {
-		done = &historyCheck{applier: g.replica.applier, seen: seen, done: c}
+		done = &historyCheck{applier: g.replica.Applier, seen: seen, done: c}
 	}
-	b.submitQuery(group, query{leaderOnly: true, barrierOnly: true, done: done})
+	b.submitQuery(group, replica.Query{LeaderOnly: true, BarrierOnly: true, Done: done})
 }
 
 // historyCheck is a barrier's Completion that checks that the group still has the entries that a client has seen. After
@@ -59,7 +60,7 @@ func (h *historyCheck) check() error {
 func (b clientBackend) submitClientSession(group raft.GroupID, c *clients.Call) {
 	var done Completion = c
 	if g := b.group(group); g != nil {
-		done = &sessionOpening{applier: g.replica.applier, call: c}
+		done = &sessionOpening{applier: g.replica.Applier, call: c}
 	}
 	b.Submit(Proposal{Group: group, Kind: raft.KindSession}, done)
 }

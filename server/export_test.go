@@ -1,13 +1,17 @@
 package server
 
-import "github.com/oarlock/oarlock/raft"
+import (
+	"reflect"
+	"testing/synctest"
+
+	"github.com/oarlock/oarlock/raft"
+)
 
 // FinishedJobs returns the number of finished jobs that wait for a group's next turn.
 func FinishedJobs(s *Server, id raft.GroupID) int {
-	g := s.group(id)
-	g.inbox.mu.Lock()
-	defer g.inbox.mu.Unlock()
-	return len(g.inbox.pending.Finished)
+	synctest.Wait() // instead of the inbox's lock
+	pending := reflect.ValueOf(s.group(id).inbox).Elem().FieldByName("pending")
+	return pending.Elem().FieldByName("Finished").Len()
 }
 
 // CountTurns returns the number of turns that all groups of a server have had.
@@ -15,5 +19,5 @@ func CountTurns(s *Server) uint64 { return s.countCosts().Turns }
 
 // HoldLog keeps a group's log as a backup with history does.
 func HoldLog(s *Server, id raft.GroupID) (release func()) {
-	return s.group(id).replica.holdLog().release
+	return s.group(id).replica.HoldLog().Release
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -32,7 +33,7 @@ func (s *Server) mayBeMember(id raft.ServerID) bool {
 		return true
 	}
 	// A removed server may still lead a shard that has no replica here, and must report its move to the catalog.
-	state := s.shared.catalogCopy()
+	state := s.shared.CatalogCopy()
 	return state != nil && slices.ContainsFunc(state.Groups, func(r *catalog.Record) bool {
 		return r.IsCurrent() && slices.ContainsFunc(r.Members, func(m catalog.Store) bool { return m.Server == id })
 	})
@@ -89,7 +90,7 @@ func (s *Server) startInheritingRevocations() {
 		for g.closed.Load() {
 			select {
 			case m := <-g.senders:
-				g.closed.Store(!s.inheritRevocations(m.Group, senderOf(&m)))
+				g.closed.Store(!s.inheritRevocations(m.Group, replica.SenderOf(&m)))
 			case <-s.Done():
 				return
 			}
@@ -102,7 +103,7 @@ func (s *Server) inheritRevocations(group raft.GroupID, from raft.Member) bool {
 	id, responses := rand.Uint64(), make(chan wire.ReplicaReport, 1)
 	s.surveys.running.Store(id, responses)
 	defer s.surveys.running.Delete(id)
-	s.options.Transport.Send(s.appendNotice(nil, group, from, topicSurvey, &wire.SurveyRequest{Survey: id, Revocations: true}))
+	s.options.Transport.Send(s.appendNotice(nil, group, from, replica.TopicSurvey, &wire.SurveyRequest{Survey: id, Revocations: true}))
 	timeout := time.After(surveyTimeout)
 	for {
 		select {
@@ -113,7 +114,7 @@ func (s *Server) inheritRevocations(group raft.GroupID, from raft.Member) bool {
 				return true
 			}
 			// The leader then gives up the addition, and passes the reason to the operator.
-			s.options.Transport.Send(s.appendNotice(nil, group, from, topicStopped, wire.Cause(err)))
+			s.options.Transport.Send(s.appendNotice(nil, group, from, replica.TopicStopped, wire.Cause(err)))
 		case <-timeout:
 			return false
 		case <-s.Done():

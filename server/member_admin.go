@@ -1,11 +1,12 @@
 package server
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"slices"
-	"time"
 
+	"github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -60,25 +61,25 @@ func (s *Server) StepDown(ctx context.Context, group raft.GroupID) error {
 // SubmitChange is the asynchronous form of ChangeMembership. Use ParseMembership to decode the result passed to done.
 func (s *Server) SubmitChange(group raft.GroupID, change raft.MembershipChange, done Completion) {
 	change.Changes = slices.Clone(change.Changes)
-	s.submitAdmin(group, done, func(in *inputs) { in.ChangeMembership(change, done) })
+	s.submitAdmin(group, done, func(in *replica.Inputs) { in.ChangeMembership(change, done) })
 }
 
 // SubmitPlan is the asynchronous form of PlanMembership. Use ParsePlan to decode the result passed to done.
 func (s *Server) SubmitPlan(group raft.GroupID, change raft.MembershipChange, done Completion) {
 	change.Changes = slices.Clone(change.Changes)
-	s.submitAdmin(group, done, func(in *inputs) { in.PlanMembership(change, done) })
+	s.submitAdmin(group, done, func(in *replica.Inputs) { in.PlanMembership(change, done) })
 }
 
 // SubmitTransfer is the asynchronous form of TransferLeadership. There is no result to decode: check only the error
 // passed to done.
 func (s *Server) SubmitTransfer(group raft.GroupID, to raft.ServerID, done Completion) {
-	s.submitAdmin(group, done, func(in *inputs) { in.TransferLeadership(to, done) })
+	s.submitAdmin(group, done, func(in *replica.Inputs) { in.TransferLeadership(to, done) })
 }
 
 // SubmitStepDown is the asynchronous form of StepDown. There is no result to decode: check only the error passed to
 // done.
 func (s *Server) SubmitStepDown(group raft.GroupID, done Completion) {
-	s.submitAdmin(group, done, func(in *inputs) { in.StepDown(done) })
+	s.submitAdmin(group, done, func(in *replica.Inputs) { in.StepDown(done) })
 }
 
 // SubmitMembers is the asynchronous form of Members. Use ParseMembership to decode the result passed to done.
@@ -88,34 +89,14 @@ func (s *Server) SubmitMembers(group raft.GroupID, done Completion) {
 		done.Complete(nil, err)
 		return
 	}
-	s.submitBarrierForClient(group, g.replica.membersAfter(done))
-}
-
-// MembersAfter returns a Completion to pass to inputs.Barrier. When the barrier completes, done receives the committed
-// membership, which ParseMembership decodes. Only programs that drive a replica directly need this method.
-func (r *replica) MembersAfter(done Completion) Completion { return membersCompletion{r, done} }
-
-// membersCompletion is the Completion of a barrier. It passes the committed membership to done, and the barrier makes
-// that read linearizable.
-type membersCompletion struct {
-	r    *replica
-	done Completion
-}
-
-// Complete implements Completion.
-func (m membersCompletion) Complete(_ []byte, err error) {
-	var result []byte
-	if err == nil {
-		result, err = wire.EncodeClientValue(wire.ClientMembershipOf(m.r.CommittedMembership()))
-	}
-	m.done.Complete(result, err)
+	s.submitBarrierForClient(group, g.replica.MembersAfter(done))
 }
 
 // submitAdmin queues the admin request that add makes, or fails done.
-func (s *Server) submitAdmin(group raft.GroupID, done Completion, add func(*inputs)) {
+func (s *Server) submitAdmin(group raft.GroupID, done Completion, add func(*replica.Inputs)) {
 	g, err := s.findGroup(group)
 	if err == nil {
-		err = g.inbox.addAdmin(add)
+		err = g.inbox.AddAdmin(add)
 	}
 	if err != nil {
 		done.Complete(nil, err)
@@ -124,124 +105,36 @@ func (s *Server) submitAdmin(group raft.GroupID, done Completion, add func(*inpu
 	g.wake()
 }
 
-// adminRequest is a request to change a group's membership or leader.
-type adminRequest struct {
-	kind   adminKind
-	change raft.MembershipChange
-	target raft.ServerID // the next leader; zero selects the most suitable voter
-	check  CheckAction
-	force  bool // for adminReplace: the force argument of Server.ReplaceState
-	action UpgradeAction
-	mark   *wire.CatalogMark // for UpgradeStartCatalog: the catalog to activate, or nil
-	done   Completion
-
-	successorTimeout time.Duration // how long to wait for a ready successor; zero means one election timeout
-	deadline         time.Duration // the end of the current wait; zero until the wait begins
-	budget           *closeBudget  // for adminClose
-}
-
-type adminKind uint8
-
-const (
-	adminChange   adminKind = 1
-	adminPlan     adminKind = 2
-	adminTransfer adminKind = 3
-	adminStepDown adminKind = 4
-	adminShutdown adminKind = 5 // a transfer to the most suitable voter, requested by Close
-	adminClose    adminKind = 7 // the last snapshot or state hash, requested by Close
-
-	adminCheck   adminKind = 16
-	adminRelease adminKind = 17
-	adminReplace adminKind = 18
-	adminUpgrade adminKind = 6
-)
-
-// adminRequestsMax limits the pending admin requests of each kind in a group. Only operators and tools send them, so
-// the limit is small.
-const adminRequestsMax = 64
-
-// ChangeMembership queues a membership change. Decode the result with ParseMembership. Only programs that drive a
-// replica directly need this method.
-func (in *inputs) ChangeMembership(c raft.MembershipChange, done Completion) {
-	in.adminRequests = append(in.adminRequests, adminRequest{kind: adminChange, change: c, done: done})
-}
-
-// PlanMembership queues a dry run of a membership change. Decode the result with ParsePlan. Only programs that drive a
-// replica directly need this method.
-func (in *inputs) PlanMembership(c raft.MembershipChange, done Completion) {
-	in.adminRequests = append(in.adminRequests, adminRequest{kind: adminPlan, change: c, done: done})
-}
-
-// TransferLeadership queues a leadership transfer. Only programs that drive a replica directly need this method.
-func (in *inputs) TransferLeadership(to raft.ServerID, done Completion) {
-	in.adminRequests = append(in.adminRequests, adminRequest{kind: adminTransfer, target: to, done: done})
-}
-
-// StepDown queues a request to step down as leader. Only programs that drive a replica directly need this method.
-func (in *inputs) StepDown(done Completion) {
-	in.adminRequests = append(in.adminRequests, adminRequest{kind: adminStepDown, done: done})
-}
-
-// shutDown queues the transfer of leadership that precedes a stop. A successorTimeout of zero means one election timeout.
-func (in *inputs) shutDown(successorTimeout time.Duration, done Completion) {
-	in.adminRequests = append(in.adminRequests, adminRequest{kind: adminShutdown, successorTimeout: successorTimeout, done: done})
-}
-
-// addAdmin queues the admin request that add makes with one call. These requests are few, so they do not count towards the
-// size limits.
-func (b *inbox) addAdmin(add func(*inputs)) error {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	switch {
-	case b.closed != nil:
-		return b.closed
-	case len(b.pending.adminRequests) >= adminRequestsMax:
-		return fmt.Errorf("%w: too many pending admin requests for this group (%d); try again later", ErrBusy, len(b.pending.adminRequests))
-	}
-	add(b.pending)
-	return nil
-}
-
-// startAdminRequests starts the admin requests that arrived for this turn.
-func (r *replica) startAdminRequests(now time.Duration, in *inputs) {
-	for ; in.adminHandled < len(in.adminRequests); in.adminHandled++ {
-		o := in.adminRequests[in.adminHandled]
-		switch o.kind {
-		case adminChange:
-			r.changes.start(now, o)
-		case adminPlan:
-			r.changes.plan(now, o)
-		case adminTransfer, adminStepDown:
-			r.transfers.start(now, o)
-		case adminUpgrade:
-			r.upgrades.startRequest(o)
-		case adminShutdown:
-			r.transfers.startForShutdown(now, o)
-		case adminClose:
-			r.closing.start(o)
-		case adminCheck:
-			r.checkLeader.queueCall(o)
-		case adminRelease:
-			r.quarantine.release(o.done)
-		case adminReplace:
-			r.replacement.start(now, o)
-		}
-	}
-}
-
-// answerAdmin completes an admin request with an error, or with a value in the encoding of the client protocol.
-func (r *replica) answerAdmin(o adminRequest, value any, err error) {
-	if err != nil {
-		r.answer(o.done, nil, err)
-		return
-	}
-	result, err := wire.EncodeClientValue(value)
-	r.answer(o.done, result, err)
-}
-
 // ParseMembership decodes the result of SubmitMembers and SubmitChange. If decoding fails, the error matches
 // ErrMalformed.
 func ParseMembership(result []byte) (raft.MembershipAt, error) { return wire.ParseMembership(result) }
 
 // ParsePlan decodes the result of SubmitPlan. If decoding fails, the error matches ErrMalformed.
 func ParsePlan(result []byte) (raft.MembershipPlan, error) { return wire.ParsePlan(result) }
+
+// OnInvitation sets the function that answers invitations, which must not block. Call it before any client is served.
+func (p placement) OnInvitation(answer func(wire.Invitation, Completion)) {
+	p.s.answerInvitation = answer
+}
+
+// TakeBootstrapPermission reports whether an operator has permitted a new cluster since the last call.
+func (p placement) TakeBootstrapPermission() bool { return p.s.bootstrapPermitted.Swap(false) }
+
+// submitInvitation passes an invitation to the node, if it is meant for this server.
+func (s *Server) submitInvitation(body []byte, done Completion) {
+	var invitation wire.Invitation
+	err := wire.DecodeClientValue(bytes.Clone(body), &invitation)
+	switch own := s.shared.Identity(); {
+	case err != nil:
+		done.Complete(nil, err)
+	case !bytes.Equal(invitation.Cluster, own.Cluster[:]) || invitation.Server != uint64(own.Server):
+		done.Complete(nil, fmt.Errorf("%w: the invitation is not for server %d of cluster %s; check the address and the cluster's name",
+			ErrChangeImpossible, own.Server, own.Cluster))
+	case len(invitation.Members) > wire.MembersMax: // The server would dial them all.
+		done.Complete(nil, fmt.Errorf("%w: the invitation names %d members, but the limit is %d", ErrMalformed, len(invitation.Members), wire.MembersMax))
+	case s.answerInvitation == nil:
+		done.Complete(nil, fmt.Errorf("%w: server %d does not start from a list of members; pass its store id", ErrChangeImpossible, own.Server))
+	default:
+		s.answerInvitation(invitation, done)
+	}
+}

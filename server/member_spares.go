@@ -38,7 +38,7 @@ func (s *Server) startSpares() {
 	if s.options.ReplaceAfter > 0 {
 		go s.watchVoters()
 	} else if s.options.Profile.Mark == MarkSpare {
-		s.shared.notes.set(sparesNote, errSpareUnused)
+		s.shared.Notes.Set(sparesNote, errSpareUnused)
 	}
 }
 
@@ -63,7 +63,7 @@ func (s *Server) checkVoters(previous map[raft.GroupID]voterWatch) map[raft.Grou
 	watches := make(map[raft.GroupID]voterWatch)
 	var note error
 	for _, g := range s.sortedGroups() {
-		if s.shared.catalogOwns(g.id) {
+		if s.shared.CatalogOwns(g.id) {
 			break
 		}
 		st := g.status()
@@ -71,7 +71,7 @@ func (s *Server) checkVoters(previous map[raft.GroupID]voterWatch) map[raft.Grou
 			continue
 		}
 		if st.Spares > 0 && st.SparesReady == 0 {
-			note = noSpareNote(s.shared.sparesOf(&st.Status))
+			note = noSpareNote(s.shared.SparesOf(&st.Status))
 		}
 		w := previous[g.id]
 		if w.membership != st.MembershipIndex {
@@ -80,14 +80,14 @@ func (s *Server) checkVoters(previous map[raft.GroupID]voterWatch) map[raft.Grou
 		s.replaceDeadVoter(&w, &st.Status)
 		watches[g.id] = w
 	}
-	s.shared.notes.set(sparesNote, note)
+	s.shared.Notes.Set(sparesNote, note)
 	return watches
 }
 
 // replaceDeadVoter requests the change that replaces a dead voter, if one is due. It takes the path of an operator's request.
 func (s *Server) replaceDeadVoter(w *voterWatch, leader *raft.Status) {
-	state := s.shared.catalogCopy()
-	awaitsCatalog := state == nil && s.shared.catalogOwns(wire.CatalogGroup) // Only the catalog shows a pause.
+	state := s.shared.CatalogCopy()
+	awaitsCatalog := state == nil && s.shared.CatalogOwns(wire.CatalogGroup) // Only the catalog shows a pause.
 	if leader.Membership.Changing() || awaitsCatalog {
 		return
 	}
@@ -95,7 +95,7 @@ func (s *Server) replaceDeadVoter(w *voterWatch, leader *raft.Status) {
 	if dead == 0 {
 		return
 	}
-	spare := s.shared.sparesOf(leader).Successor(dead)
+	spare := s.shared.SparesOf(leader).Successor(dead)
 	if spare == 0 {
 		return
 	}
@@ -128,21 +128,6 @@ func (o spareOutcome) Complete(_ []byte, err error) {
 		level = slog.LevelDebug
 	}
 	o.logger.Log(context.Background(), level, "a spare has not taken the vote of a dead server yet", "error", err)
-}
-
-// sparesOf describes a group that this server leads.
-func (s *shared) sparesOf(leader *raft.Status) spares.Group {
-	g := spares.Group{Leader: leader, Profiles: make(map[raft.ServerID]wire.Profile), Catalog: s.catalogCopy()}
-	s.profiles.Collect(leader.Membership, g.Profiles)
-	return g
-}
-
-// addSpares counts the spares in the status of the default group's leader.
-func (r *replica) addSpares(st *GroupStatus) {
-	if r.group.ID == raft.DefaultGroup && st.Role == raft.RoleLeader && r.shared.profiles.Any() {
-		g := r.shared.sparesOf(&st.Status)
-		st.Spares, st.SparesReady = len(g.Marked()), len(g.Ready())
-	}
 }
 
 // noSpareNote explains why none of the marked members can take a vote.

@@ -11,8 +11,12 @@ import (
 // It leaves out the small, empty buffers that a quiet replica may keep, because the order of goroutines decides their size.
 func MemoryOfGroup(s *Server, id raft.GroupID) (bytes int, largest map[string]int) {
 	w := memoryWalk{seen: make(map[uintptr]bool), largest: make(map[string]int)}
-	for _, serverWide := range []any{s, s.shared, &s.shared.tailBudget, &s.shared.bounds, &s.shared.waiters, s.shared.links, s.shared.space} {
-		w.seen[reflect.ValueOf(serverWide).Pointer()] = true
+	shared := reflect.ValueOf(s.shared)
+	field := shared.Elem().FieldByName
+	for _, serverWide := range []reflect.Value{
+		reflect.ValueOf(s), shared, field("TailBudget").Addr(), field("bounds").Addr(), field("waiters").Addr(), field("links"), field("Space"),
+	} {
+		w.seen[serverWide.Pointer()] = true
 	}
 	w.walk("", reflect.ValueOf(s.group(id)))
 	return w.bytes, w.largest

@@ -139,7 +139,7 @@ func (s *Server) readFeed(ctx context.Context, id raft.GroupID, request wire.Fee
 		case from < view.First:
 			return g.readFeedBeforeFirst(ctx, from, view, use)
 		case request.From == feed.Now:
-			use(&wire.FeedBatch{Next: uint64(view.Next), Chain: g.replica.chainBefore(view.Next)})
+			use(&wire.FeedBatch{Next: uint64(view.Next), Chain: g.replica.ChainBefore(view.Next)})
 			return nil
 		case request.Chain != 0:
 			return wire.HistoryLostError(from-1, view.Next-1)
@@ -166,7 +166,7 @@ func (g *group) readFeedBeforeFirst(ctx context.Context, from raft.Index, view a
 // viewFeed returns the feed's range of indexes. If the caller must wait for the entry at the given index, it also returns
 // a channel that is closed when the caller should check again. Both are read atomically, so no change is missed.
 func (g *group) viewFeed(from raft.Index, wait bool) (view apply.FeedView, changed <-chan struct{}, err error) {
-	view, changed, needsTurn, err := g.replica.watchFeed(from, wait)
+	view, changed, needsTurn, err := g.replica.WatchFeed(from, wait)
 	if needsTurn {
 		g.requestTurn()
 	}
@@ -194,11 +194,11 @@ func (g *group) readFeedBatch(ctx context.Context, from raft.Index, chain uint64
 		}
 	}
 	defer func() { <-g.s.feeds.reading }()
-	read, err := g.replica.planFeedRead(from)
+	read, err := g.replica.PlanFeedRead(from)
 	if err != nil {
 		return err
 	}
-	batch, err := read.run(chain)
+	batch, err := read.Run(chain)
 	if err == nil {
 		use(&batch)
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/oarlock/oarlock/feed"
 	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server/internal/downloads"
@@ -35,7 +36,7 @@ func (s *Server) submitFeedSnapshot(group raft.GroupID, indexMin uint64, done Co
 func (s *Server) openFeedSnapshot(id raft.GroupID, indexMin uint64, watch *backupWatch) (_ *feedSnapshot, err error) {
 	defer panics.Recover(func() string { return "open a snapshot for a feed" }, &err)
 	if s.options.Witness {
-		return nil, errWitnessSnapshot
+		return nil, replica.ErrWitnessSnapshot
 	}
 	watch.enter(stageExecute)
 	if err := s.barrierForClient(context.Background(), id); err != nil {

@@ -1,13 +1,14 @@
 package server
 
 import (
+	"github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
 // readMachine calls read in the apply queue, and then done with its error. If the replica stops first, it calls only done.
 func (g *group) readMachine(what string, read func() error, done func(error)) {
-	g.applyQueue.push(newReadJob(what, read, done))
+	g.applyQueue.push(replica.NewReadJob(what, read, done))
 }
 
 // submitRows serves the method rows. Its barrier makes the read linearizable, and fails on a replica that serves no reads.
@@ -17,7 +18,7 @@ func (s *Server) submitRows(id raft.GroupID, request wire.RowsRequest, done Comp
 		done.Complete(nil, err)
 		return
 	}
-	s.submitQuery(id, query{barrierOnly: true, done: &rowsRead{g, request, done}})
+	s.submitQuery(id, replica.Query{BarrierOnly: true, Done: &rowsRead{g, request, done}})
 }
 
 // rowsRead is the Completion of that barrier.
@@ -35,7 +36,7 @@ func (r *rowsRead) Complete(_ []byte, err error) {
 	}
 	var encoded []byte
 	read := func() error {
-		page, err := r.g.replica.applier.Rows(r.request)
+		page, err := r.g.replica.Applier.Rows(r.request)
 		if err == nil {
 			encoded, err = wire.EncodeClientValue(page)
 		}
@@ -50,5 +51,5 @@ func (s *Server) encodedSchema(id raft.GroupID) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return wire.EncodeClientValue(wire.ClientSchema{Items: g.replica.applier.Rules().Schema})
+	return wire.EncodeClientValue(wire.ClientSchema{Items: g.replica.Applier.Rules().Schema})
 }

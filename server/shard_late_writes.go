@@ -54,7 +54,7 @@ func (s *Server) recordLastWrite(ctx context.Context, id raft.GroupID) (err erro
 
 // lateWriteNotes returns notes if this server keeps replaced groups with writes that their successors did not get.
 func (s *Server) lateWriteNotes() (notes []string) {
-	state := s.shared.catalogCopy()
+	state := s.shared.CatalogCopy()
 	if state == nil {
 		return nil
 	}

@@ -1,10 +1,12 @@
 package server
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"time"
 
-	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -12,38 +14,12 @@ import (
 // A server can have thousands of shards, which are added and removed while it runs. So no single shard determines whether
 // the server is ready or has failed, and routine events of shards are not logged (design/shards.md#health).
 
-// shardHost is the part of package shardhost that replicas, health checks and monitoring use. A turn may call Catalog,
-// so it must not block.
-type shardHost interface {
-	// Catalog returns this server's copy of the catalog, which may be out of date, or nil.
-	Catalog() *catalog.State
-	// Starting returns why the stored shards have not yet caught up after startup. Once they have, it always returns "".
-	Starting() string
-}
-
-// vacater is a further method of the shardHost, whose released interface must not grow.
-type vacater interface {
-	// Vacate makes the shards leave some servers. The request expires unless it is repeated. Vacate must not block.
-	Vacate([]raft.ServerID)
-}
-
 // SetHost sets the shardHost that Host returns.
-func (p placement) SetHost(h shardHost) { p.s.shared.setShardHost(h) }
+func (p placement) SetHost(h replica.ShardHost) { p.s.shared.SetShardHost(h) }
 
 // Host returns the host of the shards, or nil if the server has no catalog.
-func (p placement) Host() shardHost { //nolint:revive // Other programs must not name the type.
-	return p.s.shared.activeShardHost()
-}
-
-// setShardHost sets the source of the catalog's copy.
-func (s *shared) setShardHost(h shardHost) { s.shardHost.Store(&h) }
-
-// activeShardHost returns the host of the shards, or nil if the server has no catalog.
-func (s *shared) activeShardHost() shardHost {
-	if h := s.shardHost.Load(); h != nil && s.hasCatalog.Load() {
-		return *h
-	}
-	return nil
+func (p placement) Host() replica.ShardHost { //nolint:revive // Other programs must not name the type.
+	return p.s.shared.ActiveShardHost()
 }
 
 // Events is like Server.Events, but leaves out the routine events of shards.
@@ -54,22 +30,9 @@ func (p placement) Events(size int) *Subscription {
 	return sub
 }
 
-// catalogCopy returns this server's copy of the catalog, or nil.
-func (s *shared) catalogCopy() *catalog.State {
-	if h := s.shardHost.Load(); h != nil {
-		return (*h).Catalog()
-	}
-	return nil
-}
-
-// catalogOwns reports whether a group is the catalog or a shard.
-func (s *shared) catalogOwns(id raft.GroupID) bool {
-	return id >= wire.CatalogGroup && s.hasCatalog.Load()
-}
-
 // isShardRoutine reports whether e is a shard's event that indicates no problem.
 func (s *Server) isShardRoutine(e *Event) bool {
-	if e.Group == wire.CatalogGroup || !s.shared.catalogOwns(e.Group) {
+	if e.Group == wire.CatalogGroup || !s.shared.CatalogOwns(e.Group) {
 		return false
 	}
 	switch e.Kind {
@@ -86,7 +49,7 @@ func (s *Server) isShardRoutine(e *Event) bool {
 // Such a server can no longer track the cluster's membership, so it must report the failure to the application.
 func (s *Server) runsOnlyShards() bool {
 	first := s.group(raft.DefaultGroup)
-	if first == nil || first.stopCause() == nil || !s.shared.catalogOwns(wire.CatalogGroup) {
+	if first == nil || first.stopCause() == nil || !s.shared.CatalogOwns(wire.CatalogGroup) {
 		return false
 	}
 	s.mu.Lock()
@@ -105,7 +68,7 @@ func (s *Server) runsOnlyShards() bool {
 
 // stoppedShardsProblem describes the replicas of shards and of the catalog that have failed, or returns "".
 func (s *Server) stoppedShardsProblem() string {
-	if !s.shared.catalogOwns(wire.CatalogGroup) || s.groups.running.Load() >= s.groups.open.Load() {
+	if !s.shared.CatalogOwns(wire.CatalogGroup) || s.groups.running.Load() >= s.groups.open.Load() {
 		return ""
 	}
 	s.mu.Lock()
@@ -128,15 +91,42 @@ func (s *Server) stoppedShardsProblem() string {
 		"restart this server, or move them to another server with `oarlock group move`; group %d: %v", wire.NameGroups(ids), ids[0], first)
 }
 
-// wasErasedEarly reports whether a stored group without committed entries is an erased shard. The log of such a shard
-// is not marked as erased, so the shard is recognized by its missing label.
-func (s *shared) wasErasedEarly(id raft.GroupID) bool {
-	if id <= wire.CatalogGroup {
-		return false
+// tendGate starts a read of the catalog if the gate is closed, and reports a long wait. The beat loop calls it.
+func (s *Server) tendGate(now time.Duration) {
+	epoch, problem := s.shared.CheckGate(now, func() bool { return len(s.groupsFrom(wire.CatalogGroup+1)) > 0 })
+	if epoch != 0 {
+		s.pool.run(func() { s.readCatalog(epoch) })
 	}
-	if label, err := s.readLabel(id); err != nil || label != nil {
-		return false
+	if problem != nil {
+		s.hub.publish([]Event{{Kind: EventProblem, Err: problem}})
+		s.wakeShards() // Quiet leaders must step down too, so that other servers take over.
 	}
-	label, err := s.readLabel(wire.CatalogGroup)
-	return err == nil && label != nil
+}
+
+// readCatalog tries to open the gate. After a failure, the next beat tries again.
+func (s *Server) readCatalog(epoch int64) {
+	// The copy is nil for a moment after the group has opened.
+	succeeded := s.Barrier(context.Background(), wire.CatalogGroup) == nil && s.shared.CatalogCopy() != nil
+	s.shared.EndCatalogRead(epoch, succeeded)
+	if succeeded {
+		s.wakeShards()
+	}
+}
+
+// forceGate opens the gate on an operator's request, until the next start or pause.
+func (s *Server) forceGate(group raft.GroupID) error {
+	if group != wire.CatalogGroup || !s.shared.CatalogOwns(group) {
+		return fmt.Errorf("%w: group %d is not a catalog of shards", ErrMalformed, group)
+	}
+	if s.shared.ForceGate(s.clock.Now()) {
+		s.hub.publish([]Event{{Kind: EventProblem, Err: errors.New("an operator has allowed this server to lead shards without the catalog")}})
+		s.wakeShards()
+	}
+	return nil
+}
+
+func (s *Server) wakeShards() {
+	for _, g := range s.groupsFrom(wire.CatalogGroup + 1) {
+		g.requestTurn()
+	}
 }

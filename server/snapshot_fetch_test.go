@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"hash/crc32"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -13,10 +14,49 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/internal/bubble"
+	"github.com/oarlock/oarlock/internal/replica"
+	"github.com/oarlock/oarlock/internal/statestream"
 	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/persistentlog/memlog"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine/kv"
 	"github.com/oarlock/oarlock/transport"
 )
+
+// offeredFetch is the job with which a follower fetches a snapshot.
+type offeredFetch struct {
+	*replica.FetchJob
+	follower *replica.Replica
+}
+
+// offerSnapshot starts a follower, and returns the job that it makes of a leader's offer.
+func offerSnapshot(t *testing.T, files persistentlog.Snapshots, leader raft.ServerID, meta raft.SnapshotMeta) offeredFetch {
+	voters := []raft.Member{{ID: 1, Store: raft.StoreID{1}}, {ID: 2, Store: raft.StoreID{2}}, {ID: 3, Store: raft.StoreID{3}}}
+	log := memlog.New(persistentlog.Identity{Cluster: raft.ClusterID{1}, Server: 3, Store: raft.StoreID{3}})
+	bootstrap := raft.Birth{Membership: raft.Membership{Voters: voters}, Complete: true}
+	require.NoError(t, log.Save([]persistentlog.Update{{Group: meta.Group, Birth: &bootstrap, Hard: &raft.HardState{Term: 1}}}))
+	shared, err := replica.NewShared(replica.Config{Log: log, Snapshots: files, Transport: instantTransport{}})
+	require.NoError(t, err)
+	follower, err := replica.New(shared, replica.GroupOptions{ID: meta.Group, StateMachine: kv.New()}, time.Hour)
+	require.NoError(t, err)
+	meta.Membership = bootstrap.Membership
+	work := follower.Turn(time.Hour, &replica.Inputs{Messages: []raft.Message{{
+		Type: raft.MessageSnapshotOffer, Group: meta.Group, From: leader, FromStore: raft.StoreID{byte(leader)}, To: 3, Term: 1, Snapshot: meta,
+	}}})
+	at := slices.IndexFunc(work.Jobs, func(j replica.Job) bool { return j.Lane() == replica.LaneFetch })
+	require.GreaterOrEqual(t, at, 0, "%+v", work.Events)
+	return offeredFetch{work.Jobs[at].(*replica.FetchJob), follower}
+}
+
+// failure returns the finished job to its follower, and returns the problem that the follower reports, or nil.
+func (f offeredFetch) failure() error {
+	for _, e := range f.follower.Turn(time.Hour, &replica.Inputs{Finished: []replica.Job{f.FetchJob}}).Events {
+		if e.Kind == EventProblem {
+			return e.Err
+		}
+	}
+	return f.follower.Err()
+}
 
 // lateCancelTransport is a transport whose chunk requests return only some time after they were cancelled.
 type lateCancelTransport struct {
@@ -39,16 +79,16 @@ func TestFetchWaitsForTheCancelledFetchBeforeIt(t *testing.T) {
 		require.NoError(t, err)
 		network := lateCancelTransport{release: make(chan struct{})}
 		s := &Server{clock: systemClock{}, options: Options{Transport: network, Snapshots: files}}
-		g := &group{s: s, inbox: newInbox(new(queueLimits), new(queueLimits))}
+		g := &group{s: s, inbox: newTestInbox(t)}
 		g.state.Store(groupRunning) // prevents turns
 		meta := raft.SnapshotMeta{Group: 1, Index: 9, Term: 1, Size: 4 * transport.ChunkBytesMax}
-		var jobs []*fetchJob
+		var jobs []offeredFetch
 		for from := range raft.ServerID(2) { // two leaders offer the same snapshot, one after the other
-			j := newFetchJob(network, files, raft.Install{From: from + 1, Snapshot: meta})
+			j := offerSnapshot(t, files, from+1, meta)
 			if from > 0 {
 				jobs[0].Cancel()
 			}
-			s.startFetch(g, j)
+			s.startFetch(g, j.FetchJob)
 			synctest.Wait()
 			jobs = append(jobs, j)
 		}
@@ -56,8 +96,8 @@ func TestFetchWaitsForTheCancelledFetchBeforeIt(t *testing.T) {
 		synctest.Wait()
 		s.pool.close()
 		s.pool.done.Wait()
-		require.ErrorIs(t, jobs[0].retryableErr, context.Canceled)
-		require.ErrorIs(t, jobs[1].retryableErr, transport.ErrChunkRefused, "it came to ask, and did not find the other one writing")
+		require.ErrorIs(t, jobs[0].failure(), context.Canceled)
+		require.ErrorIs(t, jobs[1].failure(), transport.ErrChunkRefused, "it came to ask, and did not find the other one writing")
 		require.NoError(t, files.Close())
 	})
 }
@@ -102,33 +142,33 @@ func TestFetchBuffersUpToALimitWhileTheDiskIsBusy(t *testing.T) {
 		bubble.Test(t, func(t *testing.T) {
 			files, err := persistentlog.OpenFiles(t.TempDir(), persistentlog.FilesOptions{})
 			require.NoError(t, err)
-			stream := bytes.Repeat([]byte("oarlock "), 3*fetchAheadBytesMax/8)
+			stream := bytes.Repeat([]byte("oarlock "), 3*statestream.WindowBytes/8)
 			network := instantTransport{stream: stream, fetched: new(atomic.Int64)}
 			disk := blockedSnapshots{files, make(chan struct{})}
 			s := &Server{clock: systemClock{}, options: Options{Transport: network}}
-			g := &group{s: s, inbox: newInbox(new(queueLimits), new(queueLimits))}
+			g := &group{s: s, inbox: newTestInbox(t)}
 			g.state.Store(groupRunning) // prevents turns
 			meta := raft.SnapshotMeta{
 				Group: 1, Index: 9, Term: 1, Size: int64(len(stream)), Checksum: crc32.Checksum(stream, crc32.MakeTable(crc32.Castagnoli)),
 			}
-			j := newFetchJob(network, disk, raft.Install{From: 2, Snapshot: meta})
-			s.startFetch(g, j)
+			j := offerSnapshot(t, disk, 2, meta)
+			s.startFetch(g, j.FetchJob)
 			synctest.Wait()
-			require.InDelta(t, fetchAheadBytesMax, network.fetched.Load(), transport.ChunkBytesMax)
+			require.InDelta(t, statestream.WindowBytes, network.fetched.Load(), transport.ChunkBytesMax)
 			if cancelled {
 				j.Cancel()
 			}
 			close(disk.writes)
 			s.pool.close()
 			s.pool.done.Wait()
-			require.NoError(t, j.err)
+			require.NoError(t, j.Err())
 			all, err := files.List(1)
 			require.NoError(t, err)
 			if cancelled {
-				require.ErrorIs(t, j.retryableErr, context.Canceled)
+				require.ErrorIs(t, j.failure(), context.Canceled)
 				require.Empty(t, all)
 			} else {
-				require.NoError(t, j.retryableErr)
+				require.NoError(t, j.failure())
 				require.Len(t, all, 1)
 			}
 			require.NoError(t, files.Close())
@@ -154,23 +194,23 @@ func TestFetchBuffersUpToALimitWhileAChunkIsMissing(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		files, err := persistentlog.OpenFiles(t.TempDir(), persistentlog.FilesOptions{})
 		require.NoError(t, err)
-		stream := bytes.Repeat([]byte("oarlock "), 3*fetchAheadBytesMax/8)
+		stream := bytes.Repeat([]byte("oarlock "), 3*statestream.WindowBytes/8)
 		network := firstChunkLostTransport{instantTransport{stream: stream, fetched: new(atomic.Int64)}, new(atomic.Bool)}
 		s := &Server{clock: systemClock{}, options: Options{Transport: network}}
-		g := &group{s: s, inbox: newInbox(new(queueLimits), new(queueLimits))}
+		g := &group{s: s, inbox: newTestInbox(t)}
 		g.state.Store(groupRunning) // prevents turns
 		meta := raft.SnapshotMeta{
 			Group: 1, Index: 9, Term: 1, Size: int64(len(stream)), Checksum: crc32.Checksum(stream, crc32.MakeTable(crc32.Castagnoli)),
 		}
-		j := newFetchJob(network, files, raft.Install{From: 2, Snapshot: meta})
-		s.startFetch(g, j)
+		j := offerSnapshot(t, files, 2, meta)
+		s.startFetch(g, j.FetchJob)
 		synctest.Wait()
-		require.InDelta(t, fetchAheadBytesMax, network.fetched.Load(), transport.ChunkBytesMax)
-		<-j.ctx.Done() // the job ends after the first request has timed out and been retried
+		require.InDelta(t, statestream.WindowBytes, network.fetched.Load(), transport.ChunkBytesMax)
+		<-j.Context().Done() // the job ends after the first request has timed out and been retried
 		s.pool.close()
 		s.pool.done.Wait()
-		require.NoError(t, j.err)
-		require.NoError(t, j.retryableErr)
+		require.NoError(t, j.Err())
+		require.NoError(t, j.failure())
 		all, err := files.List(1)
 		require.NoError(t, err)
 		require.Len(t, all, 1)
@@ -211,23 +251,23 @@ func (n *linkTransport) fetchAll(t *testing.T, groups, size int) time.Duration {
 	checksum := crc32.Checksum(n.stream, crc32.MakeTable(crc32.Castagnoli))
 	s := &Server{clock: systemClock{}, options: Options{Transport: n}}
 	began := time.Now()
-	var jobs []*fetchJob
+	var jobs []offeredFetch
 	for id := range raft.GroupID(groups) {
-		g := &group{s: s, inbox: newInbox(new(queueLimits), new(queueLimits))}
+		g := &group{s: s, inbox: newTestInbox(t)}
 		g.state.Store(groupRunning) // prevents turns
 		meta := raft.SnapshotMeta{Group: id + 1, Index: 9, Term: 1, Size: int64(size), Checksum: checksum}
-		jobs = append(jobs, newFetchJob(n, files, raft.Install{From: 2, Snapshot: meta}))
-		s.startFetch(g, jobs[id])
+		jobs = append(jobs, offerSnapshot(t, files, 2, meta))
+		s.startFetch(g, jobs[id].FetchJob)
 	}
 	for _, j := range jobs {
-		<-j.ctx.Done()
+		<-j.Context().Done()
 	}
 	took := time.Since(began)
 	s.pool.close()
 	s.pool.done.Wait()
 	require.NoError(t, files.Close())
 	for _, j := range jobs {
-		require.NoError(t, j.retryableErr)
+		require.NoError(t, j.failure())
 	}
 	require.EqualValues(t, groups*size, n.fetched.Load(), "each byte crosses the link once")
 	return took

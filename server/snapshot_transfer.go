@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
 )
@@ -27,8 +28,8 @@ const (
 	chunkBytesMin = 16 << 10
 )
 
-// startFetch runs a fetchJob once the previous, cancelled one has closed its file. It is called during a turn.
-func (s *Server) startFetch(g *group, j *fetchJob) {
+// startFetch runs a FetchJob once the previous, cancelled one has closed its file. It is called during a turn.
+func (s *Server) startFetch(g *group, j *replica.FetchJob) {
 	before, ended := g.fetchDone, make(chan struct{})
 	g.fetchDone = ended
 	if before == nil {
@@ -41,26 +42,27 @@ func (s *Server) startFetch(g *group, j *fetchJob) {
 	})
 }
 
-// queueFetch runs a fetchJob as soon as fewer than downloadsMax are running. It drops the job if it is cancelled while waiting.
-func (s *Server) queueFetch(g *group, j *fetchJob, ended chan<- struct{}) {
+// queueFetch runs a FetchJob as soon as fewer than downloadsMax are running. It drops the job if it is cancelled while
+// waiting.
+func (s *Server) queueFetch(g *group, j *replica.FetchJob, ended chan<- struct{}) {
 	start := func() { s.startFetchWorkers(g, j, ended) }
 	wait := s.jobSlots.downloads.acquire(downloadsMax, start)
 	if wait == nil {
 		start()
 		return
 	}
-	context.AfterFunc(j.context(), func() { // this does not leak, because every job's context is cancelled when the job ends
+	context.AfterFunc(j.Context(), func() { // this does not leak, because every job's context is cancelled when the job ends
 		if wait.cancel() {
-			j.Drop(j.context().Err())
+			j.Drop(j.Context().Err())
 			close(ended)
 			g.returnJob(j)
 		}
 	})
 }
 
-// startFetchWorkers runs a fetchJob on several goroutines, so that several requests are in flight. It releases the
+// startFetchWorkers runs a FetchJob on several goroutines, so that several requests are in flight. It releases the
 // job's slot at the end.
-func (s *Server) startFetchWorkers(g *group, j *fetchJob, ended chan<- struct{}) {
+func (s *Server) startFetchWorkers(g *group, j *replica.FetchJob, ended chan<- struct{}) {
 	left := new(atomic.Int32)
 	left.Store(fetchOutstandingMax)
 	for range fetchOutstandingMax {
@@ -76,15 +78,15 @@ func (s *Server) startFetchWorkers(g *group, j *fetchJob, ended chan<- struct{})
 	}
 }
 
-func (s *Server) runFetchWorker(j *fetchJob) {
+func (s *Server) runFetchWorker(j *replica.FetchJob) {
 	size := int64(chunkBytesMin)
 	for {
-		request, ok := j.wantUpTo(size)
+		request, ok := j.WantUpTo(size)
 		if !ok {
 			return
 		}
 		began := time.Now()
-		chunk, err := s.fetchChunk(j.context(), j.From(), request)
+		chunk, err := s.fetchChunk(j.Context(), j.From(), request)
 		size = nextChunkSize(size, int64(len(chunk.Bytes)), time.Since(began))
 		if j.Take(request, chunk, err) {
 			return
@@ -93,7 +95,7 @@ func (s *Server) runFetchWorker(j *fetchJob) {
 			c, stop := s.clock.NewTimer(chunkRetryDelay)
 			select {
 			case <-c:
-			case <-j.context().Done():
+			case <-j.Context().Done():
 			}
 			stop()
 		}
@@ -135,7 +137,7 @@ func (s *Server) cancelIfNoChunkArrives(ctx context.Context, cancel context.Canc
 }
 
 // startSend runs a sendJob. It takes no slot: a chunk request waits for it, and delays the requests for other groups.
-func (g *group) startSend(j job) {
+func (g *group) startSend(j replica.Job) {
 	g.sendJobs.Add(1)
 	g.s.pool.run(func() {
 		j.Step()
@@ -146,9 +148,9 @@ func (g *group) startSend(j job) {
 
 // serveStream answers a chunk request for a stream.
 func (g *group) serveStream(peer raft.Member, request transport.ChunkRequest) (transport.Chunk, error) {
-	chunk, offset, err := g.replica.readStream(peer, request)
+	chunk, offset, err := g.replica.ReadStream(peer, request)
 	if err == nil {
-		g.inbox.addFetchProgress(fetched{By: peer, Snapshot: request.Snapshot, Offset: offset})
+		g.inbox.AddFetchProgress(replica.Fetched{By: peer, Snapshot: request.Snapshot, Offset: offset})
 	}
 	return chunk, err
 }
@@ -241,7 +243,7 @@ func (s *Server) ServeChunk(from raft.Member, request transport.ChunkRequest) (c
 	if request.Offset < 0 || request.Offset >= meta.Size || request.BytesMax <= 0 {
 		return chunk, fmt.Errorf("invalid chunk request for the snapshot at index %d (%d bytes): cannot read %d bytes at offset %d", meta.Index, meta.Size, request.BytesMax, request.Offset)
 	}
-	if err := g.replica.checkServable(meta.Index); err != nil {
+	if err := g.replica.CheckServable(meta.Index); err != nil {
 		return chunk, err
 	}
 	key := chunkReaderKey{peer: raft.Member{ID: from.ID, Store: from.Store}, group: meta.Group, index: meta.Index}
@@ -264,6 +266,9 @@ func (s *Server) ServeChunk(from raft.Member, request transport.ChunkRequest) (c
 	} else {
 		_ = o.file.Close()
 	}
-	g.inbox.addFetchProgress(fetched{By: key.peer, Snapshot: meta, Offset: request.Offset + size})
+	g.inbox.AddFetchProgress(replica.Fetched{By: key.peer, Snapshot: meta, Offset: request.Offset + size})
 	return transport.Chunk{Offset: request.Offset, Bytes: bytes, Last: request.Offset+size == meta.Size}, nil
 }
+
+// fetchOutstandingMax is the number of chunk requests that a Server keeps in flight for one fetch.
+const fetchOutstandingMax = 4

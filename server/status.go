@@ -1,14 +1,17 @@
 package server
 
 import (
-	"errors"
+	"fmt"
 	"math"
 	"strconv"
 	"strings"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/costs"
+	"github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/internal/text/logqueue"
 	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/internal/zones"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
@@ -41,7 +44,7 @@ type Status struct {
 	// Zones says for each zone which of this server's groups, and how many of the cluster's shards, its loss would stop.
 	Zones []ZoneLoss `json:",omitempty" msgpack:",omitempty"`
 
-	Latency   latencyStatus
+	Latency   replica.LatencyStatus
 	Events    map[EventKind]uint64      // number of events of each kind, except EventTrace and EventDroppedEvents
 	Elections uint64                    // elections that this server has started
 	Expiries  map[string]time.Time      // when certificates expire (see SetExpiry)
@@ -49,58 +52,23 @@ type Status struct {
 	Room      *persistentlog.SpaceState // disk space on the log's file system, or nil if unknown
 }
 
-// GroupStatus is the state of one replica.
-type GroupStatus struct {
-	raft.Status
-	Applied     raft.Index // last log entry that the state machine has executed
-	Sessions    int64
-	Commands    uint64 // commands executed since the server started
-	TailBytes   int64
-	Inbox       BoundStatus
-	Uncommitted BoundStatus
-	Unapplied   BoundStatus
-	Reads       ReadCounts
-	Waiters     WaiterCounts
-	Checks      CheckStatus // the state checks, and whether the replica is quarantined
-	QueryPanics uint64      // queries that made the state machine panic since the server started
-	Upgrade     UpgradeStatus
+// GroupStatus is the state of one replica. It has the fields of [raft.Status], such as Role, Leader, Term and Commit,
+// and further ones, such as Applied, Checks, Upgrade, LastBackup and Removed. [replica.GroupStatus] describes them:
+//
+//	go doc github.com/oarlock/oarlock/internal/replica.GroupStatus
+type GroupStatus = replica.GroupStatus
 
-	SnapshotBytes int64         // size of the newest snapshot
-	SnapshotTook  time.Duration // time taken to capture and write the last snapshot, without its pauses
-	// LastBackup is the time of the last good backup: a verified, stored backup or archive has every write that was
-	// acknowledged before it. It is zero if none was reported (see client.Client.RecordBackup).
-	LastBackup time.Time
+// BoundStatus is the state of a queue with a size limit. Its fields are Bytes, BytesPeak, BytesMax and Refused; see
+// [replica.BoundStatus].
+type BoundStatus = replica.BoundStatus
 
-	// Quiet is true while the group is idle and sends no heartbeats. Only a server with several groups has quiet replicas.
-	Quiet bool `json:",omitempty"`
+// ReadCounts counts the queries and barriers that a replica has received since it started. Its fields are Linearizable,
+// Lease, Bounded, Stale, Leased, Confirmed and Behind; see [replica.ReadCounts].
+type ReadCounts = replica.ReadCounts
 
-	// Lost is the number of peer messages that were dropped because the inbox was full.
-	Lost uint64
-	// Refusal explains why a peer is rejecting this server's messages and how to fix that. It is normally empty.
-	Refusal string
-	// Removed is true if this server was removed from the group. Leaving it running does not affect the group.
-	Removed bool
-	// LostData is true if the server's store has lost acknowledged data. Until the store is replaced, this server
-	// does not count towards a majority.
-	LostData bool
-	// NoSnapshot is the error that prevents the state machine from being restored from local storage, or nil.
-	NoSnapshot error
-	// Fenced is the error that stopped the replica, or nil if the replica is running. A stopped replica reports
-	// itself as a follower that knows no leader.
-	Fenced error
-
-	// History identifies the group's bootstrap record; it is empty until the bootstrap is complete. Servers with
-	// different histories exchange no messages.
-	History string
-	// Applications lists the application's name, followed by the other names that the replica accepts from peers while a
-	// rename is possible. An empty string stands for an unnamed application (see statemachine.Identified).
-	Applications []string
-	// ApplicationRecorded is true once the store has recorded Applications[0].
-	ApplicationRecorded bool
-
-	// GroupDetails has further fields, which clients receive unchanged.
-	wire.GroupDetails
-}
+// WaiterCounts describes the queries that wait on a replica (see statemachine.NotYet). Its fields are Waiting, Wakeups,
+// Returned and Refused; see [replica.WaiterCounts].
+type WaiterCounts = replica.WaiterCounts
 
 // Status returns the state of the server, without waiting for disk or network.
 func (s *Server) Status() Status {
@@ -130,8 +98,8 @@ func (s *Server) StatusFrom(first raft.GroupID, count int) Status {
 	}
 	st := Status{
 		Groups: groups, UnopenedGroups: unopened,
-		Identity: s.shared.Identity(), Err: newStatusError(s.Err()),
-		TailBytes: s.shared.tailBudget.Bytes.Load(), TailBytesMax: s.shared.tailBudget.Max,
+		Identity: s.shared.Identity(), Err: replica.NewStatusError(s.Err()),
+		TailBytes: s.shared.TailBudget.Bytes.Load(), TailBytesMax: s.shared.TailBudget.Max,
 		Saves: s.writer.saves.Load(), SaveCalls: s.writer.calls.Load(), SaveBytes: s.writer.bytes.Load(),
 		StrayMessages: s.strayMessages.Load(), Transport: s.options.Transport.Status(),
 		LogLinesLost: logqueue.Of(s.options.Logger).Lost(), Troubles: s.problemMessages(), Notes: s.notes(),
@@ -139,7 +107,7 @@ func (s *Server) StatusFrom(first raft.GroupID, count int) Status {
 		Events: s.hub.counts.status(), Elections: s.hub.counts.elections.Load(),
 	}
 	st.Expiries, st.Lifetimes = s.expiries.status()
-	st.Inbox, st.Uncommitted, st.Unapplied, st.Latency, st.Room = s.shared.measurements()
+	st.Inbox, st.Uncommitted, st.Unapplied, st.Latency, st.Room = s.shared.Measurements()
 	return st
 }
 
@@ -153,154 +121,13 @@ func (s *Server) GroupStatus(id raft.GroupID) (st GroupStatus, ok bool) {
 }
 
 func (g *group) status() GroupStatus {
-	st := g.replica.status()
+	st := g.replica.Status()
 	st.CommandsHeld = g.s.holdsGroup(g.id)
 	return st
 }
 
-// measurements returns the state of the three queues of all groups, the latencies, and the disk space if it is known.
-func (s *shared) measurements() (inbox, uncommitted, unapplied BoundStatus, _ latencyStatus, _ *persistentlog.SpaceState) {
-	b := &s.bounds
-	return b.inbox.Status(), b.uncommitted.Status(), b.unapplied.Status(), s.latency.status(), s.space.lastKnown()
-}
-
-// recentNotes returns the notes about a recent rejection, and about a restore in progress.
-func (s *shared) recentNotes(now time.Duration) []string {
-	return append(s.rejectionNotes(now), s.restoreNotes()...)
-}
-
-// Status returns the state of the replica.
-func (r *replica) Status() GroupStatus {
-	st := GroupStatus{
-		Status: r.node.Status(), Applied: r.applier.Applied(), Sessions: r.applier.Sessions(),
-		Commands: r.applier.Commands(), TailBytes: r.tail.Bytes, Inbox: r.bounds.inbox.Status(),
-		Uncommitted: r.bounds.uncommitted.Status(), Unapplied: r.bounds.unapplied.Status(), NoSnapshot: newStatusError(r.restoreErr), Fenced: newStatusError(r.stopErr),
-	}
-	// A restore's job can find a state on disk that is ahead of the saved commit index. That counts once the job has finished.
-	st.Applied = min(st.Applied, max(st.Commit, r.applied))
-	st.Timers = r.applier.HasTimers()
-	if st.Timers && st.Role == raft.RoleLeader {
-		st.TimersNow = max(st.ClusterTime, 1)
-	}
-	if r.stopErr != nil { // Report a stopped replica as a follower. Its Node would keep its last role forever.
-		st.Role, st.Leader, st.Progress, st.Votes = raft.RoleFollower, 0, nil, nil
-		st.Lease, st.LeaseEnd, st.Transferring, st.Successor, st.ReadOnly = false, 0, false, 0, false
-	}
-	// Do not report a leader as removed yet: it must first commit the change and transfer leadership.
-	leaving := st.Refused.Reason == raft.RefusalRemoved && st.Role == raft.RoleLeader
-	st.Removed = st.Refused.Reason == raft.RefusalRemoved && !leaving
-	// Do not report a new member's refusal on a leader or in a shard. It is normal until that member has the bootstrap record.
-	expectsNewMembers := st.Role == raft.RoleLeader || r.shared.catalogOwns(r.group.ID)
-	adding := st.Refused.Reason == raft.RefusalNotBootstrapped && expectsNewMembers
-	if by := st.Refused.By; by != 0 && !leaving && !adding {
-		st.Refusal = r.explainRefusal(by, st.Refused.Reason)
-	}
-	st.LostData = st.LostLog || st.Refused.Reason == raft.RefusalLostBootstrap
-	if r.node.Erased() { // An erased replica is removed, even if its log does not show that, and needs no restore.
-		st.Removed, st.NoSnapshot = true, nil
-		if st.Refused.Reason == raft.RefusalRemoved {
-			st.Refusal = ""
-		}
-	}
-	for _, p := range r.parts {
-		p.addStatus(&st)
-	}
-	r.addSpares(&st) // This needs the silence of quiet followers, which a part adds.
-	return st
-}
-
-// These tell the operator how to replace a store.
-const (
-	newStoreAdvice = "stop the server, move its data directory away, run `oarlock join`, start the server, and run " +
-		"`oarlock member replace`; a program without a cluster file starts on the empty directory with Options.ReplaceDisk instead"
-	listedNewStoreAdvice = "stop the server, move its data directory away, and start it with Options.ReplaceDisk " +
-		"(member.replace_store in the settings file)"
-	lostDataAdvice = "this store has lost data; " + newStoreAdvice
-)
-
-// explainRefusal is like refusalText, with advice that fits this server. The only voter cannot join; its advice has a
-// condition, because the lost entries may have added voters.
-func (r *replica) explainRefusal(by raft.ServerID, why raft.Refusal) string {
-	self := r.shared.identity.Server
-	text := refusalText(self, by, why)
-	switch {
-	case by == self && r.isOnlyVoter():
-		return strings.Replace(text, lostDataAdvice, "this store has lost data; stop the server, and keep its data directory; unless the "+
-			"group has another voter, restore a backup, or save what is left: see `oarlock recover --help`", 1)
-	case r.shared.hasList.Load():
-		return strings.Replace(text, newStoreAdvice, listedNewStoreAdvice, 1)
-	}
-	return text
-}
-
-// refusalText explains a peer's refusal of this server, and what the operator can do about it.
-func refusalText(self, by raft.ServerID, why raft.Refusal) string {
-	id := func(s raft.ServerID) string { return "server " + strconv.FormatUint(uint64(s), 10) }
-	switch why {
-	case raft.RefusalLostLog:
-		lost := "the log of " + id(self) + " is missing entries that the server had acknowledged: " + lostDataAdvice
-		if by == self {
-			return lost
-		}
-		return id(by) + " reports: " + lost
-	case raft.RefusalLostBootstrap:
-		return id(by) + " reports: " + id(self) + " is new, or has lost the bootstrap record of the group, which exists already; " +
-			"stop the server, move its data directory away, and let it join the cluster"
-	case raft.RefusalUnrecognizedStore:
-		return id(by) + " reports: unrecognized store: " + id(self) + " is registered with a different store id; if its disk was lost, " +
-			newStoreAdvice
-	case raft.RefusalRemoved:
-		removed := id(self) + " was removed from the group; if it is in no other group, stop it, " +
-			"and keep its data directory until the data is no longer needed"
-		if by == self {
-			return removed
-		}
-		return id(by) + " reports: " + removed
-	}
-	return id(by) + " reports: " + why.String()
-}
-
-// reportRefusal emits an event for a peer's refusal, which only an operator can resolve. A refused server keeps sending
-// requests, so the event is emitted only when the peer's reason changes.
-func (r *replica) reportRefusal(t *raft.Trace) {
-	if r.reportedRefusals[t.Server] == t.Refusal {
-		return
-	}
-	isBootstrapped := r.bootstrap != nil && r.bootstrap.Complete
-	if t.Refusal == raft.RefusalNotBootstrapped && isBootstrapped {
-		// A joining server refuses messages until its leader has sent it the bootstrap record. That is not a problem.
-		return
-	}
-	concernsMembership := t.Refusal == raft.RefusalRemoved || t.Refusal == raft.RefusalNotBootstrapped
-	if concernsMembership && r.shared.catalogOwns(r.group.ID) {
-		return // Such refusals are normal while a shard moves.
-	}
-	if r.reportedRefusals == nil {
-		r.reportedRefusals = make(map[raft.ServerID]raft.Refusal)
-	}
-	r.reportedRefusals[t.Server] = t.Refusal
-	text := r.explainRefusal(t.Server, t.Refusal)
-	r.emitEvent(Event{Kind: EventProblem, Server: t.Server, Err: errors.New(text)})
-}
-
 // Events returns a new subscription to the server's events. The subscription buffers up to size events.
 func (s *Server) Events(size int) *Subscription { return s.hub.subscribe(size) }
-
-// statusError wraps an error in a Status, so that JSON shows the error's message.
-type statusError struct{ error }
-
-func newStatusError(err error) error {
-	if err == nil {
-		return nil
-	}
-	return statusError{err}
-}
-
-// Unwrap returns the underlying error.
-func (e statusError) Unwrap() error { return e.error }
-
-// MarshalText implements encoding.TextMarshaler.
-func (e statusError) MarshalText() ([]byte, error) { return []byte(e.Error()), nil }
 
 // electionText describes the election progress of a server without a leader, or why the server starts no election. The
 // text is empty if there is a leader.
@@ -350,4 +177,57 @@ func candidacyText(c raft.Candidacy) string {
 		return "it is a witness, and leads only to pass on its log"
 	}
 	return "unknown reason: " + strconv.Itoa(int(c))
+}
+
+// ZoneLoss says what the loss of one zone would stop, if all other servers were up. A member's zone is the tag "zone" of its
+// Profile. The fields are Zone, the name; Servers, the ids of its members; StoppedGroups, the ids of the groups that would
+// stop, other than the catalog and shards; and StoppedShards, the number of shards that would stop.
+type ZoneLoss = wire.ZoneLoss
+
+// zoneLosses returns the effect of each zone's loss on the given groups, which are sorted by id, and on all shards.
+func (s *Server) zoneLosses(groups []*group) []ZoneLoss {
+	if !s.shared.Profiles.Any() {
+		return nil
+	}
+	profiles, memberships := make(map[raft.ServerID]Profile), make(map[raft.GroupID]raft.Membership)
+	for _, g := range groups {
+		if s.shared.CatalogOwns(g.id) {
+			break
+		}
+		if st := g.status(); !st.Removed {
+			memberships[g.id] = st.Membership
+			s.shared.Profiles.Collect(st.Membership, profiles)
+		}
+	}
+	return zones.Losses(profiles, memberships, s.shared.CatalogCopy())
+}
+
+// zoneNotes returns a note if this server is the only member without a zone, or if its zone may be misspelled.
+func (s *Server) zoneNotes() []string {
+	g := s.group(raft.DefaultGroup)
+	if g == nil || !s.shared.Profiles.Any() {
+		return nil
+	}
+	profiles, membership := make(map[raft.ServerID]Profile), g.status().Membership
+	s.shared.Profiles.Collect(membership, profiles)
+	zone := s.options.Profile.Tags[wire.ZoneTag]
+	if other := zones.Similar(profiles, zone); other != "" {
+		return []string{fmt.Sprintf(`the zones %q and %q differ only in spaces or case, but count as two; `+
+			`if they are one, correct the tag "zone", and restart that server`, min(zone, other), max(zone, other))}
+	}
+	if zone != "" || zones.Untagged(profiles, membership) != s.shared.Identity().Server {
+		return nil
+	}
+	return []string{`this is the only server without a zone, so it counts as a zone of its own; give it the tag "zone", and restart it`}
+}
+
+// costHandle gives the embedded field of Server an unexported name.
+type costHandle = costs.Handle
+
+func (s *Server) countCosts() costs.Counts {
+	counts := costs.Counts{Messages: s.options.Transport.Status().SentMessages, HandOffs: s.pool.handOffs()}
+	for _, g := range s.sortedGroups() {
+		counts.Turns += g.turns.Load()
+	}
+	return counts
 }

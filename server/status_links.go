@@ -53,7 +53,7 @@ func (s *Server) brokenLinks() (broken []wire.BrokenLink) {
 
 // report returns a replica's part of a survey.
 func (g *group) report() wire.ReplicaReport {
-	report := g.replica.report()
-	report.BrokenLinks = wire.LastingLinks(g.s.brokenLinks(), g.replica.electionTimeout())
+	report := g.replica.Report()
+	report.BrokenLinks = wire.LastingLinks(g.s.brokenLinks(), g.replica.ElectionTimeout())
 	return report
 }

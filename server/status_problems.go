@@ -15,125 +15,10 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// listedProblem is an entry of a problemSet.
-type listedProblem struct {
-	err   error
-	group raft.GroupID // the group whose closing clears the problem; 0 for a server-wide problem
-}
-
-// problemSet holds the problems of a server that an operator must solve, by name. All replicas share it.
-type problemSet struct {
-	mu     sync.Mutex
-	byName map[string]listedProblem
-	// These functions are set before the first use, and may be nil.
-	ended func(problem error) // is called with mu held when a problem's message has left the list
-}
-
 // detectedProblem is a problem that is found on demand. Its name stays the same while its message changes.
 type detectedProblem struct {
 	name string
 	err  error
-}
-
-// set records a problem, or removes it if the error is nil. It reports whether the problem is new or its message has
-// changed.
-func (t *problemSet) set(name string, problem error) bool { return t.setForGroup(0, name, problem) }
-
-// setForGroup is like set, for a problem that ends when a group is closed. The name must contain the group's id.
-func (t *problemSet) setForGroup(group raft.GroupID, name string, problem error) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if problem == nil {
-		t.remove(name)
-		return false
-	}
-	if old := t.byName[name].err; old != nil && old.Error() == problem.Error() {
-		return false
-	}
-	if t.byName == nil {
-		t.byName = make(map[string]listedProblem)
-	}
-	t.byName[name] = listedProblem{problem, group}
-	return true
-}
-
-// remove ends a problem. The caller holds mu.
-func (t *problemSet) remove(name string) {
-	old := t.byName[name].err
-	delete(t.byName, name)
-	if old != nil && t.ended != nil && !t.lists(old.Error()) {
-		t.ended(old)
-	}
-}
-
-// withdraw removes a problem that has not ended, because a worse report takes its place.
-func (t *problemSet) withdraw(name string) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	delete(t.byName, name)
-}
-
-// logResolved logs the end of a problem. It emits no event, because users count and alert on EventProblem.
-func (s *shared) logResolved(problem error) {
-	s.logInfo("resolved: "+EventProblem.String(), "error", problem)
-}
-
-func (s *shared) logInfo(message string, attributes ...any) {
-	defer func() { _ = recover() }() // If the logger panics, only this line is lost.
-	if s.logger != nil {
-		s.logger.Info(message, attributes...)
-	}
-}
-
-// hasMessage reports whether any recorded problem has the given message.
-func (t *problemSet) hasMessage(message string) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.lists(message)
-}
-
-func (t *problemSet) lists(message string) bool {
-	for _, p := range t.byName {
-		if p.err.Error() == message {
-			return true
-		}
-	}
-	return false
-}
-
-// clearGroup removes the problems of a group that was closed.
-func (t *problemSet) clearGroup(id raft.GroupID) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for name, p := range t.byName {
-		if p.group == id {
-			t.remove(name)
-		}
-	}
-}
-
-// problemsListedMax limits the problems listed in a status, in case thousands of groups have one each.
-const problemsListedMax = 200
-
-// messages returns the recorded problems, sorted by name, followed by the detected ones. Equal messages appear once.
-func (t *problemSet) messages() (all []string) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for i, name := range slices.Sorted(maps.Keys(t.byName)) {
-		if len(all) == problemsListedMax {
-			return append(all, fmt.Sprintf("%d more problems are not listed", len(t.byName)-i))
-		}
-		if message := t.byName[name].err.Error(); !slices.Contains(all, message) {
-			all = append(all, message)
-		}
-	}
-	return all
-}
-
-// setProblem lists a problem of this replica in the server's status, or removes it if the error is nil. It reports whether
-// the problem is new or has changed. The name must contain the group's id.
-func (r *replica) setProblem(name string, problem error) bool {
-	return r.shared.problems.setForGroup(r.group.ID, name, problem)
 }
 
 // SetProblem reports an ongoing problem that the server cannot detect on its own, such as an expiring certificate.
@@ -141,29 +26,20 @@ func (r *replica) setProblem(name string, problem error) bool {
 // also logged and emitted as an event, and the end is logged. The message should identify the affected file or address
 // and say what to do. SetProblem is safe for concurrent use.
 func (s *Server) SetProblem(name string, problem error) {
-	if s.shared.problems.set(name, problem) {
+	if s.shared.Problems.Set(name, problem) {
 		s.hub.publish([]Event{{Kind: EventProblem, Err: problem}})
 	}
 }
 
 // PrivateTexts returns the parts of the server's problems, notes and failures that the application has written.
 func (p placement) PrivateTexts() []string {
-	causes := slices.Concat(p.s.shared.problems.causes(), p.s.shared.notes.causes())
+	causes := slices.Concat(p.s.shared.Problems.Causes(), p.s.shared.Notes.Causes())
 	for _, g := range p.s.sortedGroups() {
 		if err := g.stopCause(); err != nil {
 			causes = append(causes, err)
 		}
 	}
 	return panics.PrivateTexts(causes...)
-}
-
-func (t *problemSet) causes() (all []error) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for _, p := range t.byName {
-		all = append(all, p.err)
-	}
-	return all
 }
 
 // peerHandler adapts a Server to the handler interfaces of its transport.
@@ -181,7 +57,7 @@ func (s peerHandler) PeerTrouble(peer raft.ServerID, _ raft.StoreID, problem err
 // ReleaseRefused lists the refusal of a peer's release, for package tcp. The peer need not be a member yet: the refusal keeps
 // a new cluster from starting, and a server from joining.
 func (s peerHandler) ReleaseRefused(peer raft.ServerID, problem error) {
-	if s.shared.problems.set(fmt.Sprint("release of server ", peer), problem) {
+	if s.shared.Problems.Set(fmt.Sprint("release of server ", peer), problem) {
 		s.hub.publish([]Event{{Kind: EventProblem, Server: peer, Err: problem}})
 	}
 }
@@ -202,7 +78,7 @@ func (s *Server) sharesGroupWith(peer raft.ServerID) bool {
 
 // problemMessages returns Status.Troubles: the listed problems, followed by the detected ones.
 func (s *Server) problemMessages() []string {
-	all := s.shared.problems.messages()
+	all := s.shared.Problems.Messages()
 	for _, p := range s.detectProblems() {
 		all = append(all, p.err.Error())
 	}
@@ -215,11 +91,11 @@ func (s *Server) detectProblems() (all []detectedProblem) {
 	if stopped := s.stoppedShardsProblem(); stopped != "" {
 		add("shards", errors.New(stopped))
 	}
-	if err := s.shared.gateProblem(); err != nil {
+	if err := s.shared.GateProblem(); err != nil {
 		add("gate", err)
 	}
 	// Leave out shards: package shardhost reports the ones that it cannot open.
-	if unopened := slices.DeleteFunc(s.unopenedGroups(), s.shared.catalogOwns); len(unopened) > 0 {
+	if unopened := slices.DeleteFunc(s.unopenedGroups(), s.shared.CatalogOwns); len(unopened) > 0 {
 		add("unopened", fmt.Errorf("groups %s are in this server's store, but not open, so this server does not count "+
 			"towards their majorities; the application must open them after every start", wire.NameGroups(unopened)))
 	}
@@ -256,7 +132,7 @@ func (s *Server) watchStatus() {
 		now := s.detectProblems()
 		for _, old := range before {
 			if !slices.ContainsFunc(now, func(p detectedProblem) bool { return p.name == old.name }) && !s.isStopping() {
-				s.shared.logResolved(old.err)
+				s.shared.LogResolved(old.err)
 			}
 		}
 		before = now
@@ -277,7 +153,7 @@ func (s *Server) listStoredGroups() {
 	}
 	// The groups that the application opens work without the list, so a failure is reported but stops nothing.
 	if err := list(); err != nil {
-		s.shared.problems.set("stored groups", fmt.Errorf("cannot list the groups in this server's store, so groups "+
+		s.shared.Problems.Set("stored groups", fmt.Errorf("cannot list the groups in this server's store, so groups "+
 			"that are not open go unnoticed; check the store, and restart the server: %w", err))
 	}
 }
@@ -291,41 +167,6 @@ func (s *Server) hasLeftStoredGroup(id raft.GroupID) bool {
 	}
 	s.unborn.set(id, unborn)
 	return left
-}
-
-// InspectStored reports whether this server has left a stored group, and whether the group's bootstrap is incomplete. It
-// is called at startup. An error means that the store has failed.
-func (s *shared) InspectStored(id raft.GroupID) (left, unborn bool, _ error) {
-	loaded, err := s.options.Log.Load(id)
-	if err != nil {
-		return false, false, nil //nolint:nilerr // OpenGroup reports the error.
-	}
-	if id == wire.CatalogGroup {
-		s.storedCatalog.Store(true)
-	}
-	unborn = !loaded.Birth.Complete && loaded.Snapshot.IsZero()
-	if pointer := loaded.Snapshot; pointer.IsErased() {
-		if loaded.First <= pointer.Index { // Redo a compaction that a crash has undone. An erased group has no replica to do so.
-			if err := s.options.Log.Compact(id, pointer.Index); err != nil {
-				return true, false, fmt.Errorf("compact the erased group %d: %w", id, err)
-			}
-		}
-		return true, false, nil
-	}
-	if loaded.Commit == 0 && loaded.Snapshot.IsZero() && s.wasErasedEarly(id) {
-		return true, unborn, nil
-	}
-	state, err := nodeState(loaded)
-	if err != nil {
-		return false, unborn, nil //nolint:nilerr // OpenGroup reports the error.
-	}
-	// Use the newest membership, even if it is not known to be committed. A leader appends the membership without this
-	// server only after the joint membership is committed, so the removal cannot be undone.
-	newest := membershipAt(state, state.Next-1)
-	_, member := newest.Membership.Find(s.identity.Server, s.identity.Store)
-	// The initial membership proves nothing, because it lacks every server that joins later.
-	isPastBootstrap := newest.Index > 0 || !state.Snapshot.IsZero()
-	return isPastBootstrap && !member, unborn, nil
 }
 
 // unopenedGroups returns the groups that are in the log but not open.
@@ -413,20 +254,4 @@ func (e *expiries) status() (map[string]time.Time, map[string]time.Duration) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return maps.Clone(e.byName), maps.Clone(e.lifetimes)
-}
-
-// stoppingProblem names the status entry of a server that is closing but may still be serving as leader. The entry
-// keeps a tool that waits for a restart from mistaking the old process for the new one.
-const stoppingProblem = "stopping"
-
-var errStopping = errors.New("shutting down; if this server is the leader, it first tries to transfer leadership")
-
-// beginStopping lists the problem of a server that is closing.
-func (t *problemSet) beginStopping() { t.set(stoppingProblem, errStopping) }
-
-// isStopping reports whether beginStopping has been called.
-func (t *problemSet) isStopping() bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.byName[stoppingProblem].err != nil
 }

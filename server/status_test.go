@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -31,7 +32,7 @@ func TestStatusDescribesTheElectionWithoutALeader(t *testing.T) {
 }
 
 func TestStatusErrorsAreStringsInJSON(t *testing.T) {
-	st := Status{Err: newStatusError(io.ErrUnexpectedEOF), Groups: []GroupStatus{{Fenced: newStatusError(errors.New("my own words")), NoSnapshot: newStatusError(nil)}}}
+	st := Status{Err: replica.NewStatusError(io.ErrUnexpectedEOF), Groups: []GroupStatus{{Fenced: replica.NewStatusError(errors.New("my own words")), NoSnapshot: replica.NewStatusError(nil)}}}
 	text, err := json.Marshal(st)
 	require.NoError(t, err)
 	var read struct {

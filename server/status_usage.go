@@ -25,7 +25,7 @@ func (p placement) Usage(ctx context.Context) map[raft.GroupID]wire.Usage {
 	var reporting []*group
 	var pending []<-chan struct{}
 	for _, g := range p.s.sortedGroups() {
-		if !g.replica.applier.Reports() || g.leaving.Load() {
+		if !g.replica.Applier.Reports() || g.leaving.Load() {
 			continue
 		}
 		reporting = append(reporting, g)
@@ -50,7 +50,7 @@ func (p placement) Usage(ctx context.Context) map[raft.GroupID]wire.Usage {
 
 // refreshUsage returns a channel that is closed once the cache is refreshed, or nil if it is current.
 func (g *group) refreshUsage() <-chan struct{} {
-	c, applier := &g.usage, g.replica.applier
+	c, applier := &g.usage, g.replica.Applier
 	c.mu.Lock()
 	pending, applied := c.pending, applier.Applied()
 	if pending != nil || c.index == applied {

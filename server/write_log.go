@@ -7,7 +7,10 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/replica"
+	"github.com/oarlock/oarlock/internal/system/prefetch"
 	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
 )
 
 // logWriter is the goroutine that writes to the log. It collects the queued saves of all groups, round robin, and makes
@@ -24,8 +27,8 @@ type logWriter struct {
 
 	updates    []persistentlog.Update
 	jobs       []savedJob
-	space      atomic.Pointer[diskSpace] // nil until the space monitor has started
-	batchBytes int                       // the size of the blocks in updates
+	space      atomic.Pointer[replica.DiskSpace] // nil until the space monitor has started
+	batchBytes int                               // the size of the blocks in updates
 
 	saveMu sync.Mutex // held during a call to Save
 	failed error      // the error of the first failed save; guarded by saveMu
@@ -39,7 +42,7 @@ type logWriter struct {
 
 type savedJob struct {
 	group *group
-	job   *saveJob
+	job   *replica.SaveJob
 	lazy  uint32 // the result of lazyKinds for job
 }
 
@@ -51,7 +54,7 @@ func newLogWriter(log persistentlog.PersistentLog, clock Clock, saved func(began
 }
 
 // push queues a group's save.
-func (w *logWriter) push(g *group, j *saveJob) {
+func (w *logWriter) push(g *group, j *replica.SaveJob) {
 	g.savesPending.Add(1)
 	w.mu.Lock()
 	if g.saves = append(g.saves, j); len(g.saves) == 1 {
@@ -69,9 +72,9 @@ func (w *logWriter) run() {
 		w.prefetchSaved()
 		for i := range w.jobs {
 			w.jobs[i].group.savesPending.Add(-1)
-			w.jobs[i].job.setErr(failed) // Groups without a save get the same error, so a host can report it once.
-			w.jobs[i].lazy = lazyKinds(w.jobs[i].job)
-			w.jobs[i].group.inbox.addFinishedJob(w.jobs[i].job)
+			w.jobs[i].job.SetErr(failed) // Groups without a save get the same error, so a host can report it once.
+			w.jobs[i].lazy = replica.LazyKinds(w.jobs[i].job)
+			w.jobs[i].group.inbox.AddFinishedJob(w.jobs[i].job)
 		}
 		w.wakeSavedGroups()
 		clear(w.jobs)
@@ -123,7 +126,7 @@ func (w *logWriter) wakeSavedGroups() {
 func (w *logWriter) save() (err error) {
 	defer panics.Recover(func() string { return "save" }, &err)
 	if space := w.space.Load(); space != nil {
-		_ = space.recordWrite(int64(w.batchBytes)) // the error only stops snapshots; log writes may use the reserve
+		_ = space.RecordWrite(int64(w.batchBytes)) // the error only stops snapshots; log writes may use the reserve
 	}
 	began := w.clock.Now()
 	w.running.Store(w.calls.Load() + 1)
@@ -159,7 +162,7 @@ func (w *logWriter) collectBatch() bool {
 		if len(w.updates) > 0 && bytes+j.Bytes() > persistentlog.SaveBytesMax {
 			break
 		}
-		update, size, last := j.takePart()
+		update, size, last := j.TakePart()
 		bytes += size
 		w.updates = append(w.updates, update)
 		if last {
@@ -190,4 +193,38 @@ func (w *logWriter) drain() {
 // recentSyncTime returns the shortest duration of the latest saves, which a single stall does not raise.
 func (w *logWriter) recentSyncTime() time.Duration {
 	return time.Duration(min(w.lastSaves[0].Load(), w.lastSaves[1].Load(), w.lastSaves[2].Load()))
+}
+
+const (
+	// savedPollInterval is how often awaitSaved checks the progress of the log.
+	savedPollInterval = 20 * time.Millisecond
+	// savedWaitMax is how long a backup waits in awaitSaved.
+	savedWaitMax = time.Minute
+)
+
+// awaitSaved waits until SavedCommit has reached index, which must be committed.
+func (s *Server) awaitSaved(g *group, index raft.Index, timeout time.Duration) error {
+	for deadline := s.clock.Now() + timeout; g.replica.LogState().SavedCommit < index; {
+		if s.clock.Now() >= deadline {
+			return fmt.Errorf("entry %d is committed, but this server has not saved it within %v: check its disk", index, timeout)
+		}
+		if !g.sleep(savedPollInterval) {
+			return g.stopCause()
+		}
+	}
+	return nil
+}
+
+// prefetchSaved prefetches the finished saves, and the groups and inboxes to which they are about to be returned.
+func (w *logWriter) prefetchSaved() {
+	if len(w.jobs) == 1 {
+		return
+	}
+	for _, saved := range w.jobs {
+		prefetch.Value(saved.group)
+		prefetch.Value(saved.job)
+	}
+	for _, saved := range w.jobs {
+		prefetch.Value(saved.group.inbox)
+	}
 }

@@ -10,8 +10,8 @@ import (
 // server as values, and sends all other requests over the connection (design/clients.md#local-path).
 type LocalServer interface {
 	// Enqueue queues a proposal as if it had arrived over the connection. Call it only after the server has answered a
-	// request on that connection. It never blocks, and calls done exactly once, possibly before it returns. If the returned
-	// LocalTurn is not nil, the caller must call one of its methods.
+	// request on that connection. It never blocks, and calls done exactly once, possibly before it returns. If the
+	// returned LocalTurn is not nil, the caller must call one of its methods.
 	Enqueue(p LocalProposal, done LocalCompletion) LocalTurn
 	// Hint adds the leader's client address to an error that a LocalCompletion has received.
 	Hint(err error) error
@@ -35,8 +35,8 @@ type LocalCompletion interface {
 type LocalTurn interface {
 	// Schedule arranges for another goroutine to run the turn. It never blocks.
 	Schedule()
-	// RunForBlockedCaller is like Schedule, but may run the turn on the calling goroutine. The caller must hold no lock,
-	// and must not be inside a Completion callback.
+	// RunForBlockedCaller is like Schedule, but may run the turn on the calling goroutine. The caller must hold no
+	// lock, and must not be inside a Completion callback.
 	RunForBlockedCaller()
 }
 

@@ -8,28 +8,33 @@ import (
 	"testing"
 )
 
-const serverDocFile = "server/doc.go"
+// topicRow matches a row of the table of topics in a package's doc.go.
+var topicRow = regexp.MustCompile(`(?m)^//\t([a-z]+(?:, [a-z]+)*) {2,}\S`)
 
-// topicRow matches a row of the table of topics in serverDocFile.
-var topicRow = regexp.MustCompile(`(?m)^//\t([a-z]+) {2,}\S`)
+func TestEveryFileOfTheServerAndTheReplicaBeginsWithATopic(t *testing.T) {
+	for _, pkg := range []string{"server", replicaPackage} {
+		checkTopics(t, pkg)
+	}
+}
 
-func TestEveryFileOfTheServerBeginsWithATopic(t *testing.T) {
+func checkTopics(t *testing.T, pkg string) {
+	docFile := pkg + "/doc.go"
 	var topics, found []string
 	files := make(map[string][]string) // by prefix
 	for _, s := range sources(t) {
 		switch {
-		case s.path == serverDocFile:
+		case s.path == docFile:
 			for _, row := range topicRow.FindAllSubmatch(s.content, -1) {
-				topics = append(topics, string(row[1]))
+				topics = append(topics, strings.Split(string(row[1]), ", ")...)
 			}
-		case s.pkg == "server" && !s.test:
+		case s.pkg == pkg && !s.test:
 			prefix, _, _ := strings.Cut(strings.TrimSuffix(path.Base(s.path), ".go"), "_")
 			files[prefix] = append(files[prefix], s.path)
 		}
 	}
 	for _, topic := range topics {
 		if len(files[topic]) == 0 {
-			t.Errorf("%s lists the topic %s, which has no file", serverDocFile, topic)
+			t.Errorf("%s lists the topic %s, which has no file", docFile, topic)
 		}
 		delete(files, topic)
 	}
@@ -37,5 +42,5 @@ func TestEveryFileOfTheServerBeginsWithATopic(t *testing.T) {
 		found = append(found, names...)
 	}
 	slices.Sort(found)
-	report(t, "begin the name with one of the topics in "+serverDocFile, found)
+	report(t, "begin the name with one of the topics in "+docFile, found)
 }

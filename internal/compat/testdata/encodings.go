@@ -67,6 +67,8 @@ const removedField = "ManualFinalize"
 // removedTypes were in no user page, and no application has stored them.
 var removedTypes = []string{
 	"oarlock/config.Upgrade", "oarlock/client.Actions", "oarlock/client.Done", "oarlock/server.Bound",
+	"oarlock/server.Fetched", "oarlock/server.Inputs", "oarlock/server.Lane", "oarlock/server.Work",
+	"oarlock/server/replicatest.World",
 	"oarlock/client.ConnID", "oarlock/client.CoreOptions", "oarlock/client.Dial",
 	"oarlock/sim.AdminKind", "oarlock/sim.AdminRequest", "oarlock/sim.Ambush", "oarlock/sim.Call",
 	"oarlock/sim.CallKind", "oarlock/sim.ClientPlan", "oarlock/sim.Coverage", "oarlock/sim.Failure",

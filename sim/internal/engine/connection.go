@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/clientcore"
+	core "github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -211,7 +212,7 @@ func (c *conn) answerFromStatus(r *wire.ClientRequest) {
 func (c *conn) submit(rep *replica, r *wire.ClientRequest, call *serverCall) {
 	switch r.Method {
 	case wire.MethodPropose:
-		rep.inputs.Propose(server.Proposal{
+		rep.inputs.Propose(core.Proposal{
 			Group: r.Group, Kind: raft.KindCommand, Session: r.Session, Sequence: r.Sequence, Floor: r.Floor, Command: r.Body,
 		}, call)
 	case wire.MethodQuery:
@@ -230,9 +231,9 @@ func (c *conn) submit(rep *replica, r *wire.ClientRequest, call *serverCall) {
 	case wire.MethodBarrier:
 		rep.inputs.Barrier(call)
 	case wire.MethodSessionOpen:
-		rep.inputs.Propose(server.Proposal{Group: r.Group, Kind: raft.KindSession}, call)
+		rep.inputs.Propose(core.Proposal{Group: r.Group, Kind: raft.KindSession}, call)
 	case wire.MethodSessionClose, wire.MethodSessionKeep:
-		rep.inputs.Propose(server.Proposal{
+		rep.inputs.Propose(core.Proposal{
 			Group: r.Group, Kind: raft.KindSession, Session: r.Session, Keep: r.Method == wire.MethodSessionKeep,
 		}, call)
 	default:

@@ -7,8 +7,8 @@ import (
 	"io"
 	"time"
 
+	core "github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/raft"
-	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/transport"
 )
 
@@ -19,7 +19,7 @@ const (
 )
 
 // startFetch starts a snapshot transfer. If a cancelled transfer still has its file open, the new one waits for it.
-func (r *replica) startFetch(j *server.FetchJob) {
+func (r *replica) startFetch(j *core.FetchJob) {
 	if r.fetch != nil {
 		if r.nextFetch != nil {
 			r.nextFetch.Drop(context.Canceled)
@@ -48,7 +48,7 @@ func (r *replica) startFetch(j *server.FetchJob) {
 }
 
 // requestChunk sends the next chunk request of a transfer, if the transfer needs one.
-func (r *replica) requestChunk(j *server.FetchJob) {
+func (r *replica) requestChunk(j *core.FetchJob) {
 	h, w := r.host, r.host.world
 	if r.core.Err() != nil {
 		j.Drop(r.core.Err())
@@ -136,7 +136,7 @@ func (w *world) serveChunk(to, peer *host, request transport.ChunkRequest, answe
 			err = fmt.Errorf("%w: %w", transport.ErrChunkRefused, err)
 		} else if g := request.Snapshot.Group; g >= 1 && int(g) <= len(peer.replicas) {
 			in := &peer.replicas[g-1].inputs
-			in.Fetched = append(in.Fetched, server.Fetched{By: by, Snapshot: request.Snapshot, Offset: offset})
+			in.Fetched = append(in.Fetched, core.Fetched{By: by, Snapshot: request.Snapshot, Offset: offset})
 		}
 		if !w.net.isLost(peer.number, to.number) {
 			answer(chunk, err)
@@ -181,7 +181,7 @@ func (h *host) chunkSize(request transport.ChunkRequest) int64 {
 }
 
 // endChunkWorker ends one of the transfer's concurrent request loops. The last one ends the transfer.
-func (r *replica) endChunkWorker(j *server.FetchJob) {
+func (r *replica) endChunkWorker(j *core.FetchJob) {
 	r.chunkWorkers--
 	if r.chunkWorkers > 0 {
 		return

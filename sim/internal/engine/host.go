@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/apply"
+	core "github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -64,7 +65,7 @@ type host struct {
 	startError     int
 	startErrorOnce bool // only one call of that start fails
 
-	shared     *server.Shared
+	shared     *core.Shared
 	replicas   []*replica // replicas[0] belongs to group 1
 	writer     logWriter
 	sendsBeats bool // tickLinks runs, in place of the goroutine that sends a real server's beats
@@ -236,7 +237,7 @@ func (h *host) openReplicas() error {
 	if err != nil {
 		return err
 	}
-	h.shared, err = server.NewShared(server.Options{
+	h.shared, err = core.NewShared(core.Config{
 		Log: h.store.log(), Snapshots: h.snapshotFiles(), Transport: noTransport{}, Seed: p.Seed<<8 ^ uint64(h.number)<<4 ^ uint64(h.incarnation)<<20,
 		CommandBytesMax: p.CommandBytesMax, BlockBytesMax: p.BlockBytesMax, FrameBytesMax: p.frameBytesMax(),
 		InflightBytesMax: p.InflightBytesMax, InflightMessagesMax: p.InflightMessagesMax, TailBytesMax: p.TailBytesMax,
@@ -262,7 +263,7 @@ func (h *host) openReplicas() error {
 		r.log = r.oracle.logs[h.number-1]
 		r.machine = newMachine(r.oracle, h.id, h.program)
 		r.machine.run = h.run
-		o := server.GroupOptions{
+		o := core.GroupOptions{
 			ID: group, StateMachine: r.machine, Founders: h.initialMembers(), Limits: p.Limits, ElectionTimeoutMin: p.ElectionTimeoutMin,
 			ElectionTimeoutMax: p.ElectionTimeoutMax, HeartbeatInterval: p.HeartbeatInterval,
 			JoinTimeout: p.JoinTimeout, Priority: p.priority(h.number), ClockDriftPPM: p.ClockDriftPPM,
@@ -280,7 +281,7 @@ func (h *host) openReplicas() error {
 		case p.Batches:
 			o.StateMachine = batchMachine{r.machine}
 		}
-		if r.core, err = server.NewReplica(h.shared, o, h.localTime()); err != nil {
+		if r.core, err = core.New(h.shared, o, h.localTime()); err != nil {
 			return err
 		}
 		h.replicas = append(h.replicas, r)
@@ -375,7 +376,7 @@ func (h *host) countInterruptedWork() {
 		h.world.countSituation(sawCrashInSave)
 	}
 	for _, r := range h.replicas {
-		if len(r.jobQueues[server.LaneSnapshot]) > 0 {
+		if len(r.jobQueues[core.LaneSnapshot]) > 0 {
 			h.world.countSituation(sawCrashInSnapshot)
 		}
 	}

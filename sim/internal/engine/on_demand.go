@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/apply"
+	core "github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/raft"
-	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
@@ -163,9 +163,9 @@ func (o *groupOracle) checkSyncPoint(r *replica, point *raft.SnapshotMeta) {
 
 // checkRecoverable checks that a compaction has kept the snapshot to which the log points. The replica would need that
 // snapshot after a power cut.
-func (o *groupOracle) checkRecoverable(r *replica, j server.Job) {
+func (o *groupOracle) checkRecoverable(r *replica, j core.Job) {
 	h := r.host
-	_, compacts := j.(*server.CompactJob)
+	_, compacts := j.(*core.CompactJob)
 	if !compacts || !r.syncs && !h.witness || h.snapshotCorrupted || h.mayLackState() || h.expectedDiskError != nil {
 		return
 	}

@@ -4,10 +4,10 @@ import (
 	"slices"
 	"time"
 
+	core "github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
-	"github.com/oarlock/oarlock/server"
 )
 
 // oracle records what has happened in the whole cluster since the start of the run. Crashes do not affect it.
@@ -147,7 +147,7 @@ type observedState struct {
 	replicaState
 	verifiedIndex raft.Index // the messages of this turn verify the log up to this index
 	truncated     bool       // the log has been truncated since the process started
-	observedFetch *server.FetchJob
+	observedFetch *core.FetchJob
 	stopped       bool
 }
 
@@ -230,7 +230,7 @@ func (h *host) writeSaves(call []queuedSave) error {
 }
 
 // recordDurableSave records that a save has become durable.
-func (o *groupOracle) recordDurableSave(r *replica, j *server.SaveJob) {
+func (o *groupOracle) recordDurableSave(r *replica, j *core.SaveJob) {
 	if o.world.volumes != nil {
 		return
 	}
@@ -263,7 +263,7 @@ func (o *groupOracle) recordIncomingMessages(r *replica) {
 }
 
 // checkTurn checks a replica after a turn.
-func (o *groupOracle) checkTurn(r *replica, work *server.Work) {
+func (o *groupOracle) checkTurn(r *replica, work *core.Work) {
 	w := o.world
 	if r.core.Err() != nil {
 		if len(work.Sends) > 0 || len(work.Jobs) > 0 {
@@ -277,7 +277,7 @@ func (o *groupOracle) checkTurn(r *replica, work *server.Work) {
 	}
 	st := r.currentState()
 	for _, j := range work.Jobs {
-		if save, ok := j.(*server.SaveJob); ok {
+		if save, ok := j.(*core.SaveJob); ok {
 			o.checkRequestedSave(r, &st, save.Update())
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/oarlock/oarlock/feed"
+	core "github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -83,7 +84,7 @@ func removeFeedStamp(records []statemachine.Record) {
 }
 
 // checkFeed checks the feed's items for the entries that the replica has executed since its last turn.
-func (o *groupOracle) checkFeed(r *replica, st *replicaState, work *server.Work) {
+func (o *groupOracle) checkFeed(r *replica, st *replicaState, work *core.Work) {
 	h, w := r.host, o.world
 	records := h.feedRecords()
 	records.recordCut(o.group, st.first)

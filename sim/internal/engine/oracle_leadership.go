@@ -7,12 +7,13 @@ import (
 	"strings"
 	"time"
 
+	core "github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
 
 // checkLeadershipEvents checks the changes of membership and leadership in a turn.
-func (o *groupOracle) checkLeadershipEvents(r *replica, st *replicaState, work *server.Work) {
+func (o *groupOracle) checkLeadershipEvents(r *replica, st *replicaState, work *core.Work) {
 	for i := range work.Events {
 		switch e := &work.Events[i]; e.Kind {
 		case server.EventTrace:

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 
+	core "github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/transport"
@@ -143,7 +144,7 @@ func (o *groupOracle) checkAcknowledgement(r *replica, m *raft.Message) {
 }
 
 // observeTurn counts the situations in a turn, and checks and traces the turn's events.
-func (o *groupOracle) observeTurn(r *replica, st *replicaState, work *server.Work) {
+func (o *groupOracle) observeTurn(r *replica, st *replicaState, work *core.Work) {
 	w := o.world
 	if st.role == raft.RoleLeader && r.seen.role != raft.RoleLeader {
 		w.countSituation(sawElection)
@@ -250,9 +251,9 @@ func (o *groupOracle) observeChunkRequest(r *replica, request transport.ChunkReq
 }
 
 // observeFinishedJob counts and traces a finished job.
-func (o *groupOracle) observeFinishedJob(r *replica, j server.Job) {
+func (o *groupOracle) observeFinishedJob(r *replica, j core.Job) {
 	w := o.world
-	if _, ok := j.(*server.FillJob); ok {
+	if _, ok := j.(*core.FillJob); ok {
 		w.countSituation(sawOldEntriesRead)
 		if r.seen.role != raft.RoleLeader {
 			w.countSituation(sawLateFillDropped)

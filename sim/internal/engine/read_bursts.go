@@ -3,8 +3,8 @@ package engine
 import (
 	"time"
 
+	core "github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/raft"
-	"github.com/oarlock/oarlock/server"
 )
 
 // A replica has short turns only if it is busy with reads, and is its server's only one. The clients rarely read that
@@ -22,7 +22,7 @@ type readBursts struct {
 }
 
 // startReadBurst starts a burst of reads if one is due after this turn.
-func (r *replica) startReadBurst(work *server.Work) {
+func (r *replica) startReadBurst(work *core.Work) {
 	w, b := r.host.world, &r.bursts
 	if w.plan.Groups > 1 || w.plan.Seed/8%2 == 0 || w.plan.user != nil || w.volumes != nil || w.faultsEnded || r.host.witness {
 		return

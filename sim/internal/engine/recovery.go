@@ -3,6 +3,7 @@ package engine
 import (
 	"time"
 
+	core "github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -324,7 +325,7 @@ func (w *world) probeGroup(g int, kind CallKind) *op {
 	if kind == CallRead {
 		r.inputs.Query(append([]byte{k.key}, w.plan.user.probeInput(kind)...), raft.Consistency{}, true, probeCompletion{k})
 	} else {
-		r.inputs.Propose(server.Proposal{
+		r.inputs.Propose(core.Proposal{
 			Group: r.group, Kind: raft.KindCommand,
 			Command: append(command{commandKind(kind), k.number, k.key, 0}.encode(0), w.plan.user.probeInput(kind)...),
 		}, probeCompletion{k})
@@ -348,7 +349,7 @@ func (r *replica) proposeLocally() {
 	}
 	r.host.localCalls = append(r.host.localCalls, k)
 	r.pendingWrites++
-	r.inputs.Propose(server.Proposal{Group: r.group, Kind: raft.KindCommand, Command: body}, localCompletion{r, k})
+	r.inputs.Propose(core.Proposal{Group: r.group, Kind: raft.KindCommand, Command: body}, localCompletion{r, k})
 	r.scheduleTurn()
 }
 

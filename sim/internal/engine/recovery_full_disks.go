@@ -4,6 +4,7 @@ import (
 	"errors"
 	"time"
 
+	core "github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -106,7 +107,7 @@ func (w *world) checkAllDisksFull(leader *replica, voters []*host) {
 		return
 	}
 	kept := new(keepAliveCompletion)
-	leader.inputs.Propose(server.Proposal{Group: leader.group, Kind: raft.KindSession, Session: 1, Keep: true}, kept)
+	leader.inputs.Propose(core.Proposal{Group: leader.group, Kind: raft.KindSession, Session: 1, Keep: true}, kept)
 	// Tolerate a leader change if the leader is still quiet, waiting for a slot. The command then wakes it, and it
 	// transfers leadership to a follower that has not reported its full disk yet.
 	wasQuiet := leader.core.Status().Quiet

@@ -4,8 +4,8 @@ import (
 	"math/rand/v2"
 	"time"
 
+	core "github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/raft"
-	"github.com/oarlock/oarlock/server"
 )
 
 // The checks in this file give one server of a recovered cluster a link that passes heartbeats, but is of little use.
@@ -74,7 +74,7 @@ func (w *world) checkSickLink() {
 func (r *replica) proposeLarge() {
 	k := r.host.world.newOp(CallAppend, 0, r.oracle)
 	body := command{commandKind(CallAppend), k.number, k.key, 0}.encode(smallBlockBytes)
-	r.inputs.Propose(server.Proposal{Group: r.group, Kind: raft.KindCommand, Command: body}, probeCompletion{k})
+	r.inputs.Propose(core.Proposal{Group: r.group, Kind: raft.KindCommand, Command: body}, probeCompletion{k})
 	r.scheduleTurn()
 }
 

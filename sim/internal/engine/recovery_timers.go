@@ -3,8 +3,8 @@ package engine
 import (
 	"time"
 
+	core "github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/raft"
-	"github.com/oarlock/oarlock/server"
 )
 
 var checkTimerFires = &check{71, "restarts of all servers do not postpone a timer for ever", nil}
@@ -34,7 +34,7 @@ func (w *world) checkTimerAcrossRestarts() {
 	w.traceBoth("a timer is set, and all servers restart before it is due")
 	r, k := w.leaderOf(0), w.newOp(CallDue, 0, w.oracle.groups[0])
 	body := command{commandDueLate, k.number, k.key, 0}.encode(0)
-	r.inputs.Propose(server.Proposal{
+	r.inputs.Propose(core.Proposal{
 		Group: r.group, Kind: raft.KindCommand, Command: append(body, w.plan.user.probeInput(CallAppend)...),
 	}, probeCompletion{k})
 	r.scheduleTurn()

@@ -3,8 +3,8 @@ package engine
 import (
 	"time"
 
+	core "github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/raft"
-	"github.com/oarlock/oarlock/server"
 )
 
 // replica is one server's copy of one group: the production replica, plus the inputs, job queues and timer that
@@ -12,7 +12,7 @@ import (
 type replica struct {
 	host           *host
 	group          raft.GroupID
-	core           *server.Replica
+	core           *core.Replica
 	machine        *machine
 	oracle         *groupOracle
 	log            *logModel
@@ -41,20 +41,20 @@ type replica struct {
 	directWaits   int       // number of waiting queries that the waits field does not track
 	commitNotices []entryID // the entries that notices have reported as committed
 
-	inputs            server.Inputs
+	inputs            core.Inputs
 	machineStoreIndex raft.Index // the index that the state machine's own storage had reached at the start
 	queuedBytes       int64      // total size of the requests that have arrived since the last turn
 	turnScheduled     bool
 	alarmAt           time.Duration // simulator time (not the host's clock) of the earliest timer; 0 if unset
-	jobQueues         [5][]server.Job
-	fetch             *server.FetchJob
-	nextFetch         *server.FetchJob // a transfer that waits for the previous one to close its file
-	changesRead       uint64           // the highest change count that a read on this replica has returned
-	fetches           int              // number of snapshot transfers started since the last fault
-	snapshotsTaken    int              // number of snapshots taken since the last fault
-	captured          bool             // the replica has begun a snapshot since its start
-	streamBytes       int              // the size of the latest stream that has arrived
-	chunkWorkers      int              // number of active request loops of the current transfer
+	jobQueues         [5][]core.Job
+	fetch             *core.FetchJob
+	nextFetch         *core.FetchJob // a transfer that waits for the previous one to close its file
+	changesRead       uint64         // the highest change count that a read on this replica has returned
+	fetches           int            // number of snapshot transfers started since the last fault
+	snapshotsTaken    int            // number of snapshots taken since the last fault
+	captured          bool           // the replica has begun a snapshot since its start
+	streamBytes       int            // the size of the latest stream that has arrived
+	chunkWorkers      int            // number of active request loops of the current transfer
 	// nonVoterLeaderSince is the local time since which the replica has led without being a voter, or 0.
 	nonVoterLeaderSince time.Duration
 	savesInFlight       int
@@ -97,7 +97,7 @@ func (r *replica) runTurn() {
 		return
 	}
 	for _, j := range work.Jobs {
-		if save, ok := j.(*server.SaveJob); ok {
+		if save, ok := j.(*core.SaveJob); ok {
 			h.writer.push(r, save)
 		}
 	}
@@ -144,13 +144,13 @@ func (r *replica) setAlarm(deadline time.Duration) {
 
 // startJob adds a job to its queue. Each queue runs one job at a time, except that fill jobs, which read log entries for
 // followers, and the jobs that send streams run concurrently.
-func (r *replica) startJob(j server.Job) {
+func (r *replica) startJob(j core.Job) {
 	switch lane := j.Lane(); lane {
-	case server.LaneSave: // runTurn has already passed the job to the logWriter.
-	case server.LaneFetch:
-		r.startFetch(j.(*server.FetchJob))
-	case server.LaneApply, server.LaneSnapshot:
-		if _, ok := j.(*server.RestoreJob); ok {
+	case core.LaneSave: // runTurn has already passed the job to the logWriter.
+	case core.LaneFetch:
+		r.startFetch(j.(*core.FetchJob))
+	case core.LaneApply, core.LaneSnapshot:
+		if _, ok := j.(*core.RestoreJob); ok {
 			r.pendingRestores++
 		}
 		r.jobQueues[lane] = append(r.jobQueues[lane], j)
@@ -162,7 +162,7 @@ func (r *replica) startJob(j server.Job) {
 	}
 }
 
-func (r *replica) runJobQueue(lane server.Lane) {
+func (r *replica) runJobQueue(lane core.Lane) {
 	r.host.after(r.stepTime(r.jobQueues[lane][0]), func() {
 		r.runJobStep(r.jobQueues[lane][0], func() {
 			r.jobQueues[lane] = r.jobQueues[lane][1:]
@@ -174,36 +174,36 @@ func (r *replica) runJobQueue(lane server.Lane) {
 }
 
 // stepTime chooses a random duration for a job's next step, and reports it to the job, as a real server does.
-func (r *replica) stepTime(j server.Job) time.Duration {
+func (r *replica) stepTime(j core.Job) time.Duration {
 	d := r.stepDelay(j)
 	if timed, ok := j.(interface{ Took(time.Duration) }); ok {
 		timed.Took(d)
-		if w := r.host.world; d > w.plan.StepMax && j.Lane() == server.LaneApply && sprintf("%T", j) == "*server.funcJob" {
+		if w := r.host.world; d > w.plan.StepMax && j.Lane() == core.LaneApply && sprintf("%T", j) == "*replica.funcJob" {
 			w.hashesPausedUntil = max(w.hashesPausedUntil, w.now+d+snapshotHashPauseMax*d)
 		}
 	}
 	return d
 }
 
-func (r *replica) stepDelay(j server.Job) time.Duration {
+func (r *replica) stepDelay(j core.Job) time.Duration {
 	h := r.host
 	d := randomDuration(h.world.jobRand, h.world.plan.StepMax)
 	if r.core.Err() != nil {
 		return d
 	}
 	switch j.(type) {
-	case *server.ApplyJob, *server.QueryJob:
+	case *core.ApplyJob, *core.QueryJob:
 		if h.applySlowdown > 0 {
 			d = time.Duration(float64(d) * h.applySlowdown)
 		}
-		if _, applies := j.(*server.ApplyJob); applies {
+		if _, applies := j.(*core.ApplyJob); applies {
 			d += max(0, h.applyHungUntil-h.world.now)
 		}
 		h.world.recordDelay(d, h.world.plan.StepMax)
 		return d
-	case *server.WriteJob, *server.CompactJob, *server.MeasureJob:
+	case *core.WriteJob, *core.CompactJob, *core.MeasureJob:
 		d *= 5
-	case *server.RestoreJob:
+	case *core.RestoreJob:
 		if slow := h.world.plan.RestoreMax; slow > 0 && !h.world.faultsEnded {
 			return h.diskDelay(d) + randomDuration(h.world.jobRand, slow)
 		}
@@ -223,7 +223,7 @@ func (h *host) diskDelay(d time.Duration) time.Duration {
 }
 
 // runJobStep runs one step of a job, and schedules the next step. next is called after the last step.
-func (r *replica) runJobStep(j server.Job, next func()) {
+func (r *replica) runJobStep(j core.Job, next func()) {
 	h := r.host
 	if r.core.Err() == nil && wouldBlock(j) {
 		h.after(streamPollInterval, func() { r.runJobStep(j, next) })
@@ -236,19 +236,19 @@ func (r *replica) runJobStep(j server.Job, next func()) {
 		j.Drop(why)
 	} else {
 		readCalls := h.store.disk.readCalls
-		_, r.machine.executing = j.(*server.ApplyJob)
+		_, r.machine.executing = j.(*core.ApplyJob)
 		done := j.Step()
 		if h.store.lostPower() { // The power failed during the step.
 			// Mark the feed records as possibly incomplete. Unlike a real state machine, the simulated one ran on after the
 			// power failed, and committed its changes.
-			if j.Lane() == server.LaneApply {
+			if j.Lane() == core.LaneApply {
 				h.feedRecords().incomplete = true
 			}
 			h.crash(h.downtime)
 			return
 		}
 		d := time.Duration(0)
-		if _, ok := j.(*server.ApplyJob); ok && h.store.disk.readCalls > readCalls {
+		if _, ok := j.(*core.ApplyJob); ok && h.store.disk.readCalls > readCalls {
 			d = h.diskDelay(0)
 			if h.diskSlowdown > 0 {
 				d = h.diskDelay(randomDuration(h.world.diskRand, h.world.plan.StepMax))
@@ -271,9 +271,9 @@ func (r *replica) runJobStep(j server.Job, next func()) {
 
 // afterFileSyncs calls do when a slow disk has synced a job's file and its directory. It calls do at once if the disk is
 // fast or the job writes no file.
-func (r *replica) afterFileSyncs(j server.Job, do func()) {
+func (r *replica) afterFileSyncs(j core.Job, do func()) {
 	switch j.(type) {
-	case *server.WriteJob, *server.CompactJob, *server.FetchJob:
+	case *core.WriteJob, *core.CompactJob, *core.FetchJob:
 		if r.host.syncTime > 0 {
 			r.host.after(2*r.host.syncTime, do)
 			return
@@ -283,7 +283,7 @@ func (r *replica) afterFileSyncs(j server.Job, do func()) {
 }
 
 // completeJob ends a job after its last step.
-func (r *replica) completeJob(j server.Job, next func()) {
+func (r *replica) completeJob(j core.Job, next func()) {
 	if r.host.countEffect() {
 		return
 	}
@@ -294,11 +294,11 @@ func (r *replica) completeJob(j server.Job, next func()) {
 }
 
 // returnJob passes a finished job back to the replica.
-func (r *replica) returnJob(j server.Job) {
+func (r *replica) returnJob(j core.Job) {
 	switch j.(type) {
-	case *server.RestoreJob:
+	case *core.RestoreJob:
 		r.pendingRestores--
-	case *server.CaptureJob:
+	case *core.CaptureJob:
 		r.captured = true
 	}
 	r.oracle.observeFinishedJob(r, j)
@@ -319,7 +319,7 @@ type logWriter struct {
 
 type queuedSave struct {
 	replica *replica
-	job     *server.SaveJob
+	job     *core.SaveJob
 }
 
 // truncatesLog reports whether the save overwrites entries that are already on disk.
@@ -328,7 +328,7 @@ func (q *queuedSave) truncatesLog() bool {
 	return len(blocks) > 0 && blocks[0].First() < q.replica.log.durable.next()
 }
 
-func (x *logWriter) push(r *replica, j *server.SaveJob) {
+func (x *logWriter) push(r *replica, j *core.SaveJob) {
 	r.savesInFlight++
 	if r.savesInFlight == 1 {
 		r.saveWaitSince = r.host.localTime()

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"time"
 
+	core "github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -314,7 +315,7 @@ func (b *rollback) send(s wire.Rollback, then func([]byte, error)) {
 			done.Complete(nil, server.ErrBusy)
 			return
 		}
-		r.inputs.Propose(server.Proposal{Group: r.group, Kind: raft.KindRollback, Command: body}, done)
+		r.inputs.Propose(core.Proposal{Group: r.group, Kind: raft.KindRollback, Command: body}, done)
 	}, then)
 }
 

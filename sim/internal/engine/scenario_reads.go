@@ -3,8 +3,8 @@ package engine
 import (
 	"slices"
 
+	core "github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/raft"
-	"github.com/oarlock/oarlock/server"
 )
 
 // lateReadIndexScenario tests reads on a follower. The follower receives no entries for a while, the response to its
@@ -209,7 +209,7 @@ func (p *lostPromiseScenario) intercept(from *host, m *raft.Message) bool {
 
 // changeLeaseSettings shortens the election timeout or turns leases off, for one process run. It does so in every third
 // run, and at the restart in a lostPromiseScenario. The choice uses no random number, so that it changes no other one.
-func (h *host) changeLeaseSettings(o *server.GroupOptions) {
+func (h *host) changeLeaseSettings(o *core.GroupOptions) {
 	isChanged := h.incarnation%3 == 0 || h.incarnation == h.changesLeasesAt
 	if o.ClockDriftPPM == 0 || h.world.faultsEnded || !isChanged {
 		return

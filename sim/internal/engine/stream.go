@@ -5,8 +5,8 @@ import (
 	"io"
 	"time"
 
+	core "github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/raft"
-	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/transport"
 )
@@ -45,7 +45,7 @@ func (m streamingMachine) RestoreDurable(snapshot io.Reader, index uint64, recor
 	return m.syncingMachine.RestoreDurable(bytes.NewReader(whole), index, records)
 }
 
-func wouldBlock(j server.Job) bool {
+func wouldBlock(j core.Job) bool {
 	waiting, ok := j.(interface{ Waits() bool })
 	return ok && waiting.Waits()
 }
@@ -71,7 +71,7 @@ func (r *replica) observeStreamedInstall(pointer *raft.SnapshotMeta) {
 }
 
 // crashDuringSwitch often ends the process within the next few steps after a state machine has switched to a stream.
-func (r *replica) crashDuringSwitch(j server.Job) {
+func (r *replica) crashDuringSwitch(j core.Job) {
 	h, w := r.host, r.host.world
 	if _, streams := j.(interface{ Waits() bool }); streams && !w.faultsEnded && h.crashCountdown == 0 && chance(w.diskRand, 0.6) {
 		h.crashCountdown, h.killOnly, h.downtime = 1+w.diskRand.IntN(4), chance(w.diskRand, 0.3), time.Second

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/contradiction"
+	core "github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
-	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
@@ -239,7 +239,7 @@ func (v *volumeRun) write(count int) {
 				v.words++
 				open++
 				word := []byte(sprintf("<%d>", v.words))
-				proposal := server.Proposal{Kind: raft.KindCommand, Command: kv.Append(volumeKey, word)}
+				proposal := core.Proposal{Kind: raft.KindCommand, Command: kv.Append(volumeKey, word)}
 				h.replicas[g].inputs.Propose(proposal, completionFunc(func(_ []byte, err error) {
 					open--
 					if err == nil {

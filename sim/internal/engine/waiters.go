@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/client"
+	core "github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -172,7 +173,7 @@ func (r *replica) checkWaits() {
 		}
 	}
 	switch {
-	case len(r.jobQueues[server.LaneApply]) > 0:
+	case len(r.jobQueues[core.LaneApply]) > 0:
 	case held > unanswerable+r.directWaits:
 		w.fail(checkWakeUp, "server %v group %d holds %d waiting queries, but only %d have no answer after %d changes",
 			r.host, r.group, held, unanswerable, r.machine.count)

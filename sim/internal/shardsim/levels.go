@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/oarlock/oarlock/internal/catalog"
+	core "github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -25,7 +26,7 @@ func (o *operator) upgradeServers() {
 			o.after(o.upTo(o.trouble), func() { o.release(raft.DefaultGroup) })
 		}
 		o.restartOldServers()
-	}, func(in *server.Inputs, done server.Completion) { in.Upgrade(server.UpgradeFinalizeHeld, done) })
+	}, func(in *core.Inputs, done server.Completion) { in.Upgrade(server.UpgradeFinalizeHeld, done) })
 }
 
 // restartOldServers restarts one server after the other.
@@ -43,7 +44,7 @@ func (w *world) release(id raft.GroupID) {
 	if id == raft.DefaultGroup {
 		w.oracle.isHeld = false
 	}
-	w.call(w.leader(id, nil), ignore, func(in *server.Inputs, done server.Completion) { in.Upgrade(server.UpgradeRelease, done) })
+	w.call(w.leader(id, nil), ignore, func(in *core.Inputs, done server.Completion) { in.Upgrade(server.UpgradeRelease, done) })
 }
 
 // observeLevel checks a level that a replica has announced.
