@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"os"
 
 	"github.com/spf13/cobra"
 
@@ -14,7 +15,8 @@ func newSecret() *cobra.Command {
 		Use: "secret", Short: "Print a new secret for the servers, or a client's token", Args: exactArgs(),
 		Long: "Print a new random secret. Give it to every server as $OARLOCK_SECRET, or in the file that $OARLOCK_SECRET_FILE\n" +
 			"or the setting cluster.secret_file names. The servers then use TLS, and admit only callers that have the secret\n" +
-			"or one of its tokens. Clients and this command read the same variables.\n\n" +
+			"or one of its tokens. Clients and this command read the same variables. If the output is a file, only its\n" +
+			"owner can read it afterwards.\n\n" +
 			"With --client, print a token of the secret in the environment. A token cannot pose as a server or as another\n" +
 			"client, and [rights] and revocations use its name. The same name always gives the same token, and the servers\n" +
 			"need no restart for a new one. See docs/operate/tls.md.",
@@ -28,10 +30,23 @@ func newSecret() *cobra.Command {
 				return withCode(exitUsage, err)
 			}
 		}
+		if err := hideFromOthers(os.Stdout); err != nil {
+			return fmt.Errorf("cannot keep other users from reading the output file; use a file that you own, or a pipe: %w", err)
+		}
 		_, err = fmt.Fprintln(stdout, line)
 		return err
 	}
 	return c
+}
+
+// hideFromOthers makes a regular file private. The shell creates the target of ">" for all to read, under the usual umask.
+func hideFromOthers(output *os.File) error {
+	const groupAndOthers = 0o077
+	info, err := output.Stat()
+	if err != nil || !info.Mode().IsRegular() || info.Mode()&groupAndOthers == 0 {
+		return err
+	}
+	return output.Chmod(info.Mode() &^ groupAndOthers)
 }
 
 func tokenOf(client string) (string, error) {

@@ -61,6 +61,19 @@ func TestServerOnANetworkStartsNeitherWithoutTheSecretNorWithAToken(t *testing.T
 	oarlock(t, "secret", "--client", "app").fails(t, exitUsage, "needs the servers' secret")
 }
 
+func TestSecretMakesItsOutputFilePrivate(t *testing.T) {
+	t.Parallel()
+	servers := newHolder(t)
+	for _, flags := range []string{"", "--client app"} {
+		path := filepath.Join(t.TempDir(), "secret.txt")
+		runToEnd(t, []string{servers.variable()}, "sh", "-c", `umask 022 && "$0" secret `+flags+` >"$1"`, binary, path).succeeds(t)
+		info, err := os.Stat(path)
+		require.NoError(t, err)
+		require.NotZero(t, info.Size())
+		require.Equal(t, os.FileMode(0o600), info.Mode().Perm())
+	}
+}
+
 func TestCommandsNameTheCauseOfARefusal(t *testing.T) {
 	slowtest.Mark(t)
 	t.Parallel()
