@@ -81,7 +81,7 @@ func newRecover() *cobra.Command {
 	c.Flags().StringVar(&f.fromBackup, "from-backup", "", "with CONFIG: take the shard's data from this backup `FILE` or archive")
 	c.Flags().StringVar(&f.compare, "compare", "", "fail if this backup `FILE` or archive is newer (default: the archive in CONFIG)")
 	refuseRepeats(c.Flag("compare"))
-	c.Flags().BoolVar(&f.acceptLoss, "accept-loss", false, "recover even if a backup or an archive is newer, or --compare cannot be read")
+	c.Flags().BoolVar(&f.acceptLoss, "accept-loss", false, "recover even if a backup or an archive is newer, or cannot be read")
 	c.Flags().StringVar(&f.until, "until", "", "with --from-backup: "+untilHelp)
 	c.Flags().BoolVar(&f.otherCluster, "other-cluster", false, "with --from-backup: accept a backup from a different cluster")
 	c.Flags().BoolVar(&f.empty, "empty", false, "with CONFIG: give up the shard's data, and start it empty")

@@ -68,11 +68,17 @@ func (f recoverFlags) readCompared(ctx context.Context, conf *config.Config, clu
 	return location, read, nil
 }
 
-// failComparison returns the error of a comparison that the user has asked for. Otherwise it only warns, because the
-// configured archive is often on one of the lost machines.
+// givesUpWrites reports whether the user has chosen data that may be older than another source.
+func (f recoverFlags) givesUpWrites() bool { return f.acceptLoss || f.empty || f.until != "" }
+
+// failComparison returns the error of a comparison, or only warns if the user has accepted a loss.
 func (f recoverFlags) failComparison(err error) error {
-	if f.compare != "" && !f.acceptLoss {
+	switch {
+	case f.compare != "" && !f.acceptLoss:
 		return fmt.Errorf("%w; nothing was changed: correct --compare, or recover without a comparison with --accept-loss", err)
+	case !f.givesUpWrites():
+		return fmt.Errorf("%w; nothing was changed, because the archive in the configuration may have newer writes: name it "+
+			"or a backup with --compare, which has no time limit, or recover without a comparison with --accept-loss", err)
 	}
 	fmt.Fprintln(stderr, "warning:", err)
 	return nil
@@ -124,7 +130,7 @@ func (f recoverFlags) compareShardSources(ctx context.Context, conf *config.Conf
 	command := fmt.Sprintf("oarlock recover %s --group %d", shell.Word(conf.Path()), r.Old)
 	verdict, isNewer := f.judgeShardSources(admin.SourcesOf(r), location, ends[r.Old], command)
 	fmt.Fprintln(stderr, verdict)
-	if givesUpWrites := f.acceptLoss || f.empty || f.until != ""; isNewer && !givesUpWrites {
+	if isNewer && !f.givesUpWrites() {
 		return errNewerSource
 	}
 	return nil
