@@ -57,8 +57,8 @@ type Imported struct {
 
 // Import reads the directories of a stopped hashicorp/raft cluster, rebuilds the state in fsm, and writes it to a new backup file
 // for oarlock.Restore. fsm must be empty; discard it afterwards. Import reads logs of raft-boltdb v1 and v2 and file snapshots,
-// and never writes to them. It fails if a directory also has a raft-wal log with later entries. If LogFile is not set and the log
-// is empty, it also fails if another bolt file has later entries. On error, it leaves no backup file.
+// and never writes to them. It fails if a directory also has a raft-wal log with later entries. If the log is empty, or another bolt
+// file has later entries than an abandoned log, LogFile must name the right one. On error, it leaves no backup file.
 //
 // Import uses the server that would win an election, and executes its whole log, as that server would as leader. The
 // state therefore has every acknowledged write, and may have some whose callers never got an answer. All indexes of the

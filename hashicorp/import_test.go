@@ -10,6 +10,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -134,7 +135,7 @@ func TestImportOfARandomHistoryKeepsEveryAcknowledgedWrite(t *testing.T) {
 			require.Equal(t, before, fingerprint(t, old.dirs))
 
 			// With the logs in stores of their own, the import gives the same state or names such a store.
-			want, _, err := importState(t, hashicorp.ImportOptions{Dirs: old.dirs}, false)
+			want, _, err := importState(t, hashicorp.ImportOptions{Dirs: old.dirs, LogFile: "raft.db"}, false)
 			require.NoError(t, err)
 			moved := []string{"log.db", "log/entries.db", "a/b/raft.db"}[random.IntN(3)]
 			for _, dir := range old.dirs {
@@ -143,7 +144,7 @@ func TestImportOfARandomHistoryKeepsEveryAcknowledgedWrite(t *testing.T) {
 			for _, logFile := range []string{"", moved} {
 				state, _, err := importState(t, hashicorp.ImportOptions{Dirs: old.dirs, LogFile: logFile}, false)
 				if err != nil && logFile != moved {
-					require.ErrorContains(t, err, moved+" ends at entry")
+					require.Regexp(t, regexp.QuoteMeta(moved)+" ends at entry|raft.db has no entries", err.Error())
 					continue
 				}
 				require.NoError(t, err)
@@ -193,18 +194,18 @@ func TestImportRefusesToMissTheEntriesOfAnotherStore(t *testing.T) {
 		add               func(dir string)
 		refusal           string
 	}{
-		"nothing else":                 {0, 4, func(string) {}, ""},
-		"a link to itself":             {0, 4, withLink(".."), ""},
+		"nothing else":                 {0, 4, func(string) {}, "raft.db has no entries"},
+		"a link to itself":             {0, 4, withLink(".."), "raft.db has no entries"},
 		"a later bolt log":             {0, 8, withLink(other), "raft.db ends at entry 9"},
 		"a log that was given up":      {2, 4, withLink(other), "raft.db ends at entry 9"},
-		"a bolt log in the snapshot":   {0, 9, withLink(other), ""},
+		"a bolt log in the snapshot":   {0, 9, withLink(other), "raft.db has no entries"},
 		"the log of another group":     {5, 4, withLink(other), ""},
 		"a link to a missing disk":     {0, 4, withLink("missing"), "the search for another log has failed"},
 		"that link beside a used log":  {5, 4, withLink("missing"), ""},
 		"a later raft-wal":             {0, 8, withWAL, "wal ends at entry 9"},
 		"a raft-wal, partly converted": {8, 4, withWAL, "wal ends at entry 9"},
 		"a raft-wal, converted":        {9, 4, withWAL, ""},
-		"a raft-wal in the snapshot":   {0, 9, withWAL, ""},
+		"a raft-wal in the snapshot":   {0, 9, withWAL, "raft.db has no entries"},
 		"a torn raft-wal":              {5, 4, withTornWAL, "wal ends at entry 9"},
 		"a torn raft-wal, converted":   {9, 4, withTornWAL, ""},
 		"a raft-wal, damaged late":     {5, 4, withDamagedWAL, "wal ends at entry 7"},

@@ -39,7 +39,14 @@ func (s *source) refuseOtherLogs(ctx context.Context, o ImportOptions) error {
 			}
 		}
 	}
-	return search.visit(ctx, o.Dirs[s.id])
+	if err := search.visit(ctx, o.Dirs[s.id]); err != nil {
+		return err
+	}
+	if o.LogFile == "" && s.log.last == 0 && s.snapshot.Index > 0 { // The search cannot see a log outside the directory.
+		return fmt.Errorf("%s has no entries, so the writes after the last snapshot may be in another store: "+
+			"set ImportOptions.LogFile to the server's log, which may be this file", s.log.path)
+	}
+	return nil
 }
 
 // enter marks a directory as visited, and reports whether this is the first visit.
