@@ -142,7 +142,7 @@ func (n *Node) Feed(ctx context.Context, from uint64, o feed.Options) iter.Seq2[
 
 // Query reads from this node's state machine. The answer includes all writes acknowledged before the call, unless you
 // pass a weaker Consistency. If there is no leader, Query waits for one until ctx is done. A failed query is always
-// safe to retry. If the state machine returns NotYet, Query waits until it has an answer (see docs/build/waiting.md).
+// safe to retry. If the state machine returns NotYet, Query waits until it has an answer (see docs/build/reads.md).
 //
 // If this node's state machine is behind, Query waits for it; the query is never forwarded to another server. The error matches
 // ErrBehind if the machine is stuck or quarantined, if the disk is full, or if this node is a witness. Client().Query sends

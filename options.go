@@ -32,7 +32,7 @@ type Options struct {
 
 	// Secret is the line from `oarlock secret`, the same on all servers. It gives TLS, and admits only callers that have it or
 	// one of its tokens. Default: the setting cluster.secret_file, or else $OARLOCK_SECRET or $OARLOCK_SECRET_FILE. It is never
-	// saved, so every start needs it. See docs/operate/tls.md.
+	// saved, so every start needs it. See docs/operate/secrets.md.
 	Secret Secret `json:"-" msgpack:"-"`
 
 	// Name and Tags describe this server to all members and clients; see Status.Profiles. Their total size is limited to
@@ -62,13 +62,13 @@ type Options struct {
 
 	// Witness makes this server vote and store the log, but execute nothing: Machine and Kinds are ignored. Its Query fails,
 	// and it never does the work of WhileLeader; the other calls work. A start without this option makes the server a full
-	// member. The cluster must have only one group. See docs/operate/two-sites.md.
+	// member. The cluster must have only one group. See docs/operate/members.md#two-sites.
 	Witness bool `json:",omitempty" msgpack:",omitempty"`
 
 	// Kinds names the state machines that this server can run as shards. See Node.CreateShards.
 	Kinds map[string]Kind `json:"-" msgpack:"-"`
 
-	// OpenGroups opens additional groups at every start, so that Join can add the server to them; see docs/build/groups.md. Call
+	// OpenGroups opens additional groups at every start, so that Join can add the server to them; see docs/build/shards.md. Call
 	// open once for each group. The initial argument lists the group's initial members. That list is ignored on a server
 	// that was added with Join or already has the group, so it may name servers that have left. Run calls OpenGroups once
 	// the cluster exists, which may be after Run has returned. A start that fails for a damaged log calls it too, and
@@ -95,7 +95,7 @@ type Options struct {
 type Secret = client.Secret
 
 // TLS holds the paths of three PEM files: the node's certificate, its key, and the CA certificates used to verify all
-// servers and clients. docs/operate/tls.md lists the names that a certificate must contain.
+// servers and clients. docs/operate/secrets.md lists the names that a certificate must contain.
 type TLS struct{ Certificate, Key, Authorities string }
 
 // Load reads a cluster file and returns the options of one of its servers. Set Machine before you pass the options to

@@ -3,7 +3,7 @@
 // [Describe] and [Check] inspect it. An archive lives in a [Store], such as a [Directory].
 //
 // An archive has no index and no lock. Its objects never change, and their names say what they hold, so every step is one
-// atomic write or one deletion. docs/reference/formats.md describes the format, and docs/operate/archive.md is the user guide.
+// atomic write or one deletion. docs/spec/formats.md describes the format, and docs/operate/backup.md#start-an-archive is the user guide.
 package archive
 
 import "errors"

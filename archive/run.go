@@ -66,7 +66,7 @@ const (
 // new full backup.
 //
 // Any number of archivers may share a store. The one that started first does the work, and the others stand by. The
-// servers report the archive as behind if all archivers stop or fail for some minutes; see docs/operate/archive.md.
+// servers report the archive as behind if all archivers stop or fail for some minutes; see docs/operate/backup.md#start-an-archive.
 //
 // When ctx is done, Run stores the entries that it has read and returns nil, or an error if it cannot store them. It
 // returns earlier only if the store holds unrelated data (ErrForeign), or has a newer format (backup.ErrVersion).

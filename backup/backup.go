@@ -1,7 +1,7 @@
 // Package backup reads and writes backups. A backup is a single file or stream that contains one group's state and the
 // metadata that identifies it. A backup set contains one such backup for each of several groups. Use
 // client.Client.Backup to back up a running cluster, and config.Config.Restore to create the first server of a new
-// cluster from a backup. docs/reference/formats.md describes the format.
+// cluster from a backup. docs/spec/formats.md describes the format.
 package backup
 
 import (
@@ -78,7 +78,7 @@ var (
 	ErrVersion = errors.New("backup: written by a newer version of oarlock")
 )
 
-// A backup consists of a magic number and a version, followed by frames (docs/reference/formats.md).
+// A backup consists of a magic number and a version, followed by frames (docs/spec/formats.md).
 const (
 	magic         = "oarbkup"
 	formatVersion = 1
@@ -111,7 +111,7 @@ type descriptionFrame struct {
 	Application string     `msgpack:"application,omitempty"`
 	Version     string     `msgpack:"version,omitempty"`
 	Unnamed     bool       `msgpack:"unnamed,omitempty"`
-	Snapshot    []byte     `msgpack:"snapshot"` // a snapshot description, as in docs/reference/formats.md
+	Snapshot    []byte     `msgpack:"snapshot"` // a snapshot description, as in docs/spec/formats.md
 	Last        uint64     `msgpack:"last"`
 	Times       [][2]int64 `msgpack:"times,omitempty"`   // index, and nanoseconds since 1970, UTC
 	Moments     []byte     `msgpack:"moments,omitempty"` // see EncodeMoments; if it is set, Times is ignored

@@ -16,7 +16,7 @@ import (
 )
 
 // A backup set holds several groups. It consists of a header, an ordinary backup (format 1) for each group, a closing
-// list of the groups, and the offset of that list (docs/reference/formats.md).
+// list of the groups, and the offset of that list (docs/spec/formats.md).
 const (
 	setVersion = 2
 

@@ -92,16 +92,20 @@ func TestOnlyATableOfAPartialRunHasItsOwnLineOnTheMachine(t *testing.T) {
 		t.Fatal(err)
 	}
 	var all []table
+	otherPages := make(map[string][]byte)
 	for _, of := range tables {
 		name := of.name
 		if of.page != "" {
-			section := fmt.Appendf(nil, "<!-- bench %s --><!-- bench end %[1]s -->", name)
-			if err := os.WriteFile(filepath.Join(b.own.root, of.page), section, 0o600); err != nil {
-				t.Fatal(err)
-			}
+			path := filepath.Join(b.own.root, of.page)
+			otherPages[path] = fmt.Appendf(otherPages[path], "<!-- bench %s --><!-- bench end %[1]s -->", name)
 		}
 		once := func(*trial, *checkout) ([][]string, error) { return [][]string{{name}}, nil }
 		all = append(all, table{name: name, once: once, page: of.page})
+	}
+	for path, sections := range otherPages {
+		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, sections, 0o600)); err != nil {
+			t.Fatal(err)
+		}
 	}
 	for i, chosen := range [][]table{all, all[:1]} {
 		if err := b.runTables(chosen); err != nil {

@@ -1,4 +1,4 @@
-// Command bench measures the figures of docs/reference/performance.md, which also describes the method. It runs on
+// Command bench measures the figures of docs/reference/performance.md. README.md describes the method. It runs on
 // Linux, through scripts/bench.sh. docs/dev/profiling.md shows how to measure and profile a single row.
 package main
 

@@ -133,7 +133,7 @@ func (o observation) String() string {
 }
 
 const (
-	pythonPage = "docs/reference/python-size.md"
+	pythonPage = "docs/python/tables.md"
 	// costsSection is the section of pythonPage that the table "pauses" writes.
 	costsSection = "costs"
 )

@@ -5,6 +5,9 @@ import (
 	"time"
 )
 
+// benchPage has the tables that the manual leaves out.
+const benchPage = "bench/README.md"
+
 // table is one generated section of docs/reference/performance.md.
 type table struct {
 	name, unit string
@@ -149,7 +152,7 @@ var tables = []table{
 		ratios:  []ratio{toBestPeer, toBaseline},
 	},
 	{
-		name: "follower", unit: "calls a second",
+		name: "follower", unit: "calls a second", page: benchPage,
 		rows: []row{calls("write", 1), calls("write", 2), calls("write", 16), calls("read", 1), calls("read", 2), calls("read", 16)},
 		systems: []system{
 			{name: "follower", title: "at a follower", start: embeddedFollower},
@@ -158,7 +161,7 @@ var tables = []table{
 		ratios: []ratio{{title: "÷ at the leader", of: "follower", to: []string{"leader"}}},
 	},
 	{
-		name: "model", unit: "calls a second",
+		name: "model", unit: "calls a second", page: benchPage,
 		rows: []row{calls("write", 256), calls("read", 1), calls("read", 256)},
 		systems: []system{
 			{name: "model", title: "`Model`", start: embedded("model", processEach)},
@@ -179,7 +182,7 @@ var tables = []table{
 		ratios:  []ratio{{title: "÷ Go", of: "c", to: []string{"go"}}},
 	},
 	{
-		name: "disk", unit: "writes a second", showsCPU: true,
+		name: "disk", unit: "writes a second", showsCPU: true, page: benchPage,
 		rows:    []row{inFlight.lasting(15 * time.Second)},
 		systems: []system{{name: "c", title: "C", start: cOnDisk}, {name: "go", title: "`pebblestate`", start: embedded("pebblestate", oneProcess)}},
 		ratios:  []ratio{{title: "÷ `pebblestate`", of: "c", to: []string{"go"}}},
@@ -200,7 +203,7 @@ var tables = []table{
 		},
 	},
 	{
-		name: "queries", unit: "calls a second",
+		name: "queries", unit: "calls a second", page: benchPage,
 		rows: []row{
 			oneReader,
 			queriesInFlight,
@@ -218,7 +221,7 @@ var tables = []table{
 		},
 	},
 	{
-		name: "groups", unit: "writes a second", pace: groupsPace, showsCPU: true,
+		name: "groups", unit: "writes a second", pace: groupsPace, showsCPU: true, page: benchPage,
 		rows: []row{groupWrites(32, 256)},
 		// Each client calls the leaders of all groups, so they are all in its process.
 		systems: []system{
@@ -228,19 +231,19 @@ var tables = []table{
 		ratios: []ratio{{title: "÷ dragonboat", of: "oarlock", to: []string{"dragonboat"}}},
 	},
 	{
-		name: "control", unit: "writes a second",
+		name: "control", unit: "writes a second", page: benchPage,
 		rows:    []row{writes(128, 256)},
 		systems: []system{{name: "oarlock", start: oarlockLibrary.start, ratioOnly: true}, {name: "twin", start: oarlockLibrary.start, ratioOnly: true}},
 		ratios:  []ratio{{title: "oarlock ÷ a second oarlock", of: "oarlock", to: []string{"twin"}}},
 	},
 	{name: "pauses", once: measurePauses, rows: pauseRows, systems: pauseSystems},
 	{name: "crashes", once: measureCrashes, rows: crashRows, paired: true},
-	{name: "crowd", once: measureCrowd},
-	{name: "records", once: measureRecords, systems: goFleets},
+	{name: "crowd", once: measureCrowd, page: benchPage},
+	{name: "records", once: measureRecords, systems: goFleets, page: benchPage},
 	{name: "rows", once: measureTableRows, rows: rowsOperations, paired: true},
 	{name: "idle", once: measureIdleShards},
 	{name: "state", once: measureState, rows: stateRows, paired: true, page: pythonPage},
-	{name: "slow", once: measureSlow, rows: slowRows, systems: slowSystems},
+	{name: "slow", once: measureSlow, rows: slowRows, systems: slowSystems, page: benchPage},
 	{name: "join", once: measureJoin},
 }
 

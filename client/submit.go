@@ -20,7 +20,7 @@ const (
 	// OpBarrier corresponds to Client.Barrier. It takes no body.
 	OpBarrier Op = clientcore.OpBarrier
 	// OpStatus corresponds to Client.Status. It takes no body. The result is the encoded status map described in
-	// docs/reference/client-protocol.md.
+	// docs/spec/client-protocol.md.
 	OpStatus Op = clientcore.OpStatus
 	// OpMembers corresponds to Client.Members. It takes no body. Decode the result with ParseMembership.
 	OpMembers Op = clientcore.OpMembers

@@ -11,7 +11,7 @@ import (
 	"github.com/oarlock/oarlock/internal/node"
 )
 
-// Archive configures the archiver inside a server. It corresponds to the [archive] table; see docs/operate/archive.md.
+// Archive configures the archiver inside a server. It corresponds to the [archive] table; see docs/operate/backup.md#start-an-archive.
 type Archive struct {
 	// Directory is where the server keeps the archive. If it is empty, the server runs no archiver. "{cluster}" is
 	// replaced by the cluster id.

@@ -28,7 +28,7 @@ func ServerURI(cluster raft.ClusterID) string { return certs.ServerURI(cluster) 
 // certificate must list both ServerURI and the host name or address used to reach the server.
 //
 // A renewed certificate takes effect for new connections. ServerTLS reads the certificate authorities only once,
-// whereas OpenServer also reloads them. A revoked certificate (docs/operate/tls.md) is refused at the next handshake, but only
+// whereas OpenServer also reloads them. A revoked certificate (docs/operate/secrets.md) is refused at the next handshake, but only
 // OpenServer also closes its open connections. The error is an *Error.
 func (c *Config) ServerTLS(m Member) (accept, dial, clients *tls.Config, err error) {
 	if !c.TLS.Enabled() {

@@ -33,7 +33,7 @@ type IndexCompletion interface {
 //   - KindCommand executes Command, within a session if Session is not 0.
 //   - KindSession opens a session if Session is 0. Otherwise it closes that session, or keeps it alive if Keep is set.
 //   - KindRollback performs one step of a rollback to a backup. Command encodes the step (see set_back in
-//     docs/reference/client-protocol.md). Applications should use client.Client.Rollback instead.
+//     docs/spec/client-protocol.md). Applications should use client.Client.Rollback instead.
 type Proposal struct {
 	Group    raft.GroupID
 	Kind     raft.Kind

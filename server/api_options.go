@@ -30,11 +30,11 @@ type Options struct {
 	// Profile is the name, the tags and the mark that this server announces to the others. See Server.Profiles.
 	Profile Profile
 	// ReplaceAfter is how long a server may be silent before it counts as dead. A learner whose Profile has MarkSpare then
-	// takes its vote, and other servers take its shards; see docs/operate/spares.md. Set the same value on all servers. With the
+	// takes its vote, and other servers take its shards; see docs/operate/members.md#replace-dead-servers-automatically. Set the same value on all servers. With the
 	// default of 0, no server is replaced.
 	ReplaceAfter time.Duration
 	// ShardsFollowVoters keeps the majority of each shard in the zone that has the majority of the default group's voters, if
-	// there are exactly two zones. It takes effect once a majority of those voters have it. See docs/operate/two-sites.md.
+	// there are exactly two zones. It takes effect once a majority of those voters have it. See docs/operate/members.md#two-sites.
 	ShardsFollowVoters bool
 
 	// Witness makes this server store the log and the snapshots of the default group, and execute nothing. It votes like any

@@ -13,7 +13,7 @@ import (
 	"github.com/oarlock/oarlock/server/internal/downloads"
 )
 
-// The types of the state checks (docs/failures/state-checks.md). Package client has the same types.
+// The types of the state checks (docs/failures/replicas-differ.md). Package client has the same types.
 type (
 	// CheckAction selects what Check does besides comparing the replicas.
 	CheckAction = wire.CheckAction

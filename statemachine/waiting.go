@@ -4,7 +4,7 @@ import "github.com/oarlock/oarlock/internal/topics"
 
 // NotYet returns the error with which Query makes its caller wait. The server keeps the query, and runs it again after
 // a batch of entries has changed one of the given topics, and after every Restore and migration. Without topics, or if
-// the state machine is not a TopicMarker, the query runs again after every batch. See docs/build/waiting.md.
+// the state machine is not a TopicMarker, the query runs again after every batch. See docs/build/reads.md.
 //
 // A query sees only the states between batches, and may run again although nothing has changed. So wait for a condition
 // that stays true, such as a counter above a given value.

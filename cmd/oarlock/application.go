@@ -50,8 +50,8 @@ func emptyStartAdvice(configPath string, id raft.ServerID) string {
 
 // restoreHelp ends the help of the commands that write or read a backup.
 const restoreHelp = "To create a new cluster from a backup, copy it as restore.backup into the empty data directory of the voter with\n" +
-	"the lowest id, and start all servers (see docs/operate/backup.md). An archive needs start.from_backup in their\n" +
-	"settings file. Servers without a list of members need `oarlock init CONFIG --from-backup FILE`."
+	"the lowest id, and start all servers (see docs/failures/get-data-back.md). An archive needs start.from_backup in\n" +
+	"their settings file. Servers without a list of members need `oarlock init CONFIG --from-backup FILE`."
 
 // restoreAdvice tells the user how to create a new cluster from source, in the way that the recovered servers have started.
 func restoreAdvice(r *offline.Recovery, source string, partial bool) string {

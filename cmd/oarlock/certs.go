@@ -36,7 +36,7 @@ func newCerts() *cobra.Command {
 			"--renew replaces the keys and certificates that --members and --client name, or else all in DIR. The\n" +
 			"authority is never replaced. An old certificate stays valid until you revoke it: DIR/serials.txt lists the\n" +
 			"serial numbers. --revoke adds every certificate of a client or server, including its present one, to\n" +
-			"DIR/ca.crt.revoked. See docs/operate/tls.md.",
+			"DIR/ca.crt.revoked. See docs/operate/secrets.md.",
 		Args: exactArgs("DIR"),
 		RunE: func(c *cobra.Command, given []string) error {
 			if err := checkDestination("DIR", given[0]); err != nil {

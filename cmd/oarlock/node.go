@@ -31,7 +31,7 @@ func newNode() *cobra.Command {
 		Long: "Runs server ID of the key-value store until SIGINT or SIGTERM. To replicate your own state machine, run\n" +
 			"your application on every server instead of this command.\n\n" + listHelp + "\n\n" +
 			"With --witness, the server votes and stores the log, but executes nothing, so it fits a cluster of any\n" +
-			"application. Pass the flag at every start. See docs/operate/two-sites.md.\n\n" +
+			"application. Pass the flag at every start. See docs/operate/members.md#two-sites.\n\n" +
 			"If CONFIG has a [pod] table, pass the ID 0: the server takes its id from the name of the pod.\n\n" +
 			"On SIGHUP, the server immediately checks whether its TLS files have been renewed. The signal is\n" +
 			"optional: the server also detects renewed files by itself.\n\n" +

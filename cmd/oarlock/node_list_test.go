@@ -201,7 +201,7 @@ func TestCommandsSayThatAWaitingServerHasNoStore(t *testing.T) {
 	second.kill()
 	oarlock(t, "member", "replace", c.config(1), "2").fails(t, exitFailed, "needs replace_store")
 	second = c.start(2, "--no-bootstrap")
-	second.awaitLog("If server 1 is lost, see docs/failures/lost-majority.md")
+	second.awaitLog("If server 1 is lost, see docs/failures/get-data-back.md#recover-from-a-lost-majority")
 	require.NotContains(t, oarlock(t, "status", c.config(1)).stdout, "member replace")
 }
 

@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -27,8 +28,44 @@ grep -q '^election_timeout_max' cluster.toml
 // longerTimeoutFlags does the same for servers that start from a list.
 const longerTimeoutFlags = " --set timing.election_timeout_min=1s --set timing.election_timeout_max=1500ms"
 
-// threeServersLink marks a page whose examples need the cluster that the first three blocks of running.md start.
-const threeServersLink = "[three local servers]("
+const (
+	// threeServersLink marks a text whose examples need the cluster that the section threeServers starts.
+	threeServersLink = "[three local servers]("
+	threeServers     = "operate/running#Practise on one machine"
+)
+
+// pageCases lists the parts of the manual that run in one shell. A part is a section, or the rest of a page: all that no case
+// names as a section. So every block of these pages runs.
+var pageCases = map[string][]string{
+	"running":       {"operate/running"},
+	"with TLS":      {"operate/secrets", "operate/members", "operate/backup", "failures/get-data-back"},
+	"archive":       {"operate/backup#Start an archive", "failures/get-data-back#Restore from an archive"},
+	"witness":       {"operate/members#With a witness", "operate/members#Failures with a witness"},
+	"lost disk":     {"failures/get-data-back#Replace the lost disk"},
+	"lost majority": {"failures/get-data-back#Recover from a lost majority"},
+	"monitoring":    {"operate/monitoring"},
+	"starting":      {"reference/starting"},
+	"scripting":     {"reference/scripting"},
+}
+
+// readPart returns a part of pageCases. A section ends at the next heading of any level.
+func readPart(t *testing.T, part string, firstPort int) string {
+	name, heading, isSection := strings.Cut(part, "#")
+	page := readPage(t, name, firstPort)
+	if isSection {
+		_, rest, found := strings.Cut(page, "## "+heading+"\n")
+		require.True(t, found, "the manual has no section %s", part)
+		section, _, _ := strings.Cut(rest, "\n##")
+		require.Regexp(t, shellBlock, section, "%s has no commands", part)
+		return section
+	}
+	for _, other := range append(slices.Concat(slices.Collect(maps.Values(pageCases))...), threeServers) {
+		if strings.HasPrefix(other, name+"#") {
+			page = strings.Replace(page, readPart(t, other, firstPort), "", 1)
+		}
+	}
+	return page
+}
 
 // Each case runs in an empty directory, so a page cannot depend on the commands of another. One case follows several pages, as
 // an operator does whose cluster has TLS.
@@ -36,22 +73,18 @@ func TestCommandsOfTheOperatorPagesPrintWhatThePagesShow(t *testing.T) {
 	slowtest.Mark(t)
 	t.Parallel()
 	port := testPorts(t, 12)
-	for _, names := range []string{
-		"operate/running", "operate/archive", "operate/two-sites",
-		"operate/tls operate/members operate/backup",
-		"failures/lost-disk", "failures/lost-majority", "reference/starting", "reference/scripting", "reference/logging",
-	} {
-		t.Run(names, func(t *testing.T) {
+	for _, name := range slices.Sorted(maps.Keys(pageCases)) {
+		t.Run(name, func(t *testing.T) {
 			var pages strings.Builder
-			for name := range strings.FieldsSeq(names) {
-				pages.WriteString(readPage(t, name, port))
+			for _, part := range pageCases[name] {
+				pages.WriteString(readPart(t, part, port))
 			}
 			blocks := shellBlock.FindAllStringSubmatch(pages.String(), -1)
 			// `make test-systemd` runs the block that needs systemd.
 			blocks = slices.DeleteFunc(blocks, func(b []string) bool { return strings.Contains(b[1], "systemctl") })
 			require.NotEmpty(t, blocks)
 			if strings.Contains(pages.String(), threeServersLink) {
-				start := shellBlock.FindAllStringSubmatch(readPage(t, "operate/running", port), 3)
+				start := shellBlock.FindAllStringSubmatch(readPart(t, threeServers, port), -1)
 				// The procedures fit any application, so they write no data themselves.
 				write := [][]string{{"", "oarlock kv put earlier survived\noarlock member wait\n", ""}}
 				read := [][]string{{"", "oarlock kv get earlier\n", "survived"}}

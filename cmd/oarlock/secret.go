@@ -19,7 +19,7 @@ func newSecret() *cobra.Command {
 			"owner can read it afterwards.\n\n" +
 			"With --client, print a token of the secret in the environment. A token cannot pose as a server or as another\n" +
 			"client, and [rights] and revocations use its name. The same name always gives the same token, and the servers\n" +
-			"need no restart for a new one. See docs/operate/tls.md.",
+			"need no restart for a new one. See docs/operate/secrets.md.",
 		Example: "  oarlock secret >secret.txt\n  OARLOCK_SECRET_FILE=secret.txt oarlock secret --client shop",
 	}
 	c.Flags().StringVar(&client, "client", "", "print the token of the client with this name")

@@ -43,7 +43,7 @@ func adviceForDetail(detail reflect.StructField, help, protocol string) string {
 		}
 	}
 	if !strings.Contains(help, " "+key) || !strings.Contains(protocol, "`"+key+"`") {
-		return "describe it in statusJSONHelp and in docs/reference/client-protocol.md"
+		return "describe it in statusJSONHelp and in docs/spec/client-protocol.md"
 	}
 	return ""
 }
@@ -58,7 +58,7 @@ func TestGroupDetailsAreVisibleAndDocumented(t *testing.T) {
 	require.Contains(t, advice("Scrub", `json:"term" msgpack:"term"`), "rename")
 	require.Contains(t, advice("Other", `json:"other" msgpack:"other"`), "describe")
 
-	protocol, err := os.ReadFile("../../docs/reference/client-protocol.md")
+	protocol, err := os.ReadFile("../../docs/spec/client-protocol.md")
 	require.NoError(t, err)
 	for detail := range reflect.TypeFor[wire.GroupDetails]().Fields() {
 		require.Empty(t, adviceForDetail(detail, statusJSONHelp, string(protocol)), detail.Name)

@@ -1,5 +1,5 @@
 # Keeps full backups and the log between them, for the cluster of oarlock.yaml. It works for every application.
-# Put the claim on storage that does not fail together with the servers' volumes, or use S3: see docs/operate/archive.md.
+# Put the claim on storage that does not fail together with the servers' volumes, or use S3: see docs/operate/backup.md#start-an-archive.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:

@@ -1,4 +1,4 @@
-// Package guide contains the code that docs/go/guide.md and docs/build/retries.md show.
+// Package guide contains the code that docs/go/guide.md and docs/build/reads.md show.
 package guide
 
 import (

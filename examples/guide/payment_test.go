@@ -1,6 +1,9 @@
 package guide
 
 import (
+	"os"
+	"path/filepath"
+	"strings"
 	"testing"
 	"testing/synctest"
 
@@ -12,7 +15,12 @@ import (
 )
 
 func TestPageShowsThePayment(t *testing.T) {
-	exampletest.RequirePageShows(t, "../../docs/build/retries.md", "payment.go")
+	page, err := os.ReadFile("../../docs/build/reads.md")
+	require.NoError(t, err)
+	_, section, _ := strings.Cut(string(page), "## Repeat a command safely\n")
+	file := filepath.Join(t.TempDir(), "reads.md")
+	require.NoError(t, os.WriteFile(file, []byte(section), 0o600))
+	exampletest.RequirePageShows(t, file, "payment.go")
 }
 
 func TestRepeatedPaymentIsChargedOnce(t *testing.T) {

@@ -21,7 +21,7 @@ import (
 )
 
 func TestPageShowsThisCode(t *testing.T) {
-	exampletest.RequirePageShows(t, "../../docs/start/first-application.md", "model.go", "main.go", "model_test.go", "handlers_test.go")
+	exampletest.RequirePageShows(t, "../../docs/start/first-application.md", "model.go", "main.go", "model_test.go")
 }
 
 // The test follows the page's commands, with the servers as processes.

@@ -16,7 +16,8 @@ import (
 )
 
 func TestPageShowsThisCode(t *testing.T) {
-	exampletest.RequirePageShows(t, "../../docs/go/tables.md", "second.go", "recipes_test.go", "notes_test.go", "directory_test.go")
+	exampletest.RequirePageShows(t, "../../docs/go/tables.md", "second.go", "recipes_test.go", "directory_test.go",
+		"../../test/messages/manual_test.go")
 }
 
 func TestMapMovesIntoTablesWhileTheClusterServes(t *testing.T) {

@@ -16,7 +16,7 @@ import (
 	"github.com/oarlock/oarlock/examples/internal/exampletest"
 )
 
-// This file has the recipes of docs/go/tables.md for updates and for pages.
+// This file has the recipes for updates and for pages that docs/go/tables.md describes.
 
 type notebook struct {
 	Notes        oarlock.Table[string, note] // by title

@@ -19,7 +19,7 @@ import (
 
 // Clients in other languages rely on the bytes in this page.
 func readClientProtocol(t *testing.T) string {
-	text, err := os.ReadFile("../../docs/reference/client-protocol.md")
+	text, err := os.ReadFile("../../docs/spec/client-protocol.md")
 	require.NoError(t, err)
 	return string(text)
 }

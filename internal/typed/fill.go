@@ -15,7 +15,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// Fill is the underlying type of oarlock.Fill. The codec stores it as a string (design/fills.md#fills).
+// Fill is the underlying type of oarlock.Fill. The codec stores it as a string (design/tables.md#fills).
 type Fill struct{ progress string }
 
 const (

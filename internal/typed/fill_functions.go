@@ -9,7 +9,7 @@ import (
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
-// This file keeps a program from running a state that needs a fill's function which it lacks (design/fills.md#fills).
+// This file keeps a program from running a state that needs a fill's function which it lacks (design/tables.md#fills).
 
 func fillItem(stored string) string { return stateRoot + "." + stored + " " + fillDescription }
 

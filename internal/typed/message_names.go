@@ -154,7 +154,8 @@ func (r *tree) checkNumbers(path string, of protoreflect.Descriptor, ours map[st
 
 func (e *enumValues) missingError(subject, number string) error {
 	return fmt.Errorf("%s the value %s at %s, which the enum %s lacks; this is probably an older program: start the newer one, which has "+
-		"the value. If you removed the value, declare its number with Model.Dropped. docs/go/messages.md covers other edits",
+		"the value. If you removed the value, declare its number with Model.Dropped. "+
+		"\"Change a message\" in docs/go/tables.md covers other edits",
 		subject, number, e.path, e.descriptor.FullName())
 }
 

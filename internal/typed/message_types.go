@@ -319,5 +319,5 @@ func (m messageNodes) droppedIn(owner protoreflect.FullName) (names []string) {
 func (n *node) missingNumberError(subject, number string) error {
 	return fmt.Errorf("%s the field %s.%s, which %s lacks; this is probably an older program: start the newer one, which has the field. "+
 		"If you removed the field, call Dropped(new(%[4]s), %[3]s) on the model, because `reserved` drops nothing. "+
-		"docs/go/messages.md covers other edits", subject, n.place(), number, n.typ)
+		"\"Change a message\" in docs/go/tables.md covers other edits", subject, n.place(), number, n.typ)
 }

@@ -37,7 +37,7 @@ func (r Range[K, V]) Selection() *Selection {
 	return &Selection{table: r.table, indexer: r.indexer, span: r.span(nil), entry: entry}
 }
 
-// A position is an entry of a selection (design/fills.md#pages).
+// A position is an entry of a selection (design/tables.md#pages).
 type position struct {
 	keys   []byte
 	sorted int // the length of the part of keys by which the tree sorts

@@ -8,7 +8,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// ClientVersion is the version of the client protocol that this package speaks; docs/reference/client-protocol.md describes it.
+// ClientVersion is the version of the client protocol that this package speaks; docs/spec/client-protocol.md describes it.
 const ClientVersion = 1
 
 // Method is a method of the client protocol.

@@ -8,9 +8,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A new method must be given a right explicitly, and docs/reference/client-protocol.md must list the same right.
+// A new method must be given a right explicitly, and docs/spec/client-protocol.md must list the same right.
 func TestEveryMethodsRightMatchesTheDocumentation(t *testing.T) {
-	page, err := os.ReadFile("../../docs/reference/client-protocol.md")
+	page, err := os.ReadFile("../../docs/spec/client-protocol.md")
 	require.NoError(t, err)
 	named := make(map[string]string)
 	for _, row := range regexp.MustCompile(`(?m)^\| (none|read|feed|write|admin) \| (.+) \|$`).FindAllStringSubmatch(string(page), -1) {

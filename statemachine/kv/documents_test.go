@@ -16,9 +16,9 @@ var (
 	documentedExample = regexp.MustCompile(`(?m)^> ([0-9a-f]+) (propose|query) .*\n< ([0-9a-f]+) `)
 )
 
-// This test executes the examples in docs/reference/client-protocol.md, which authors of clients in other languages rely on.
+// This test executes the examples in docs/spec/client-protocol.md, which authors of clients in other languages rely on.
 func TestDocumentedCommandsAndQueriesGiveTheirResults(t *testing.T) {
-	text, err := os.ReadFile("../../docs/reference/client-protocol.md")
+	text, err := os.ReadFile("../../docs/spec/client-protocol.md")
 	require.NoError(t, err)
 	block := documentedBlock.FindSubmatch(text)
 	require.NotNil(t, block, "the page has no examples")

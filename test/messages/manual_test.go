@@ -1,6 +1,7 @@
 package messages
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -60,11 +61,12 @@ var (
 )
 
 func TestManualShowsTheModelOfThisFile(t *testing.T) {
-	page, err := os.ReadFile("../../docs/go/messages.md")
+	page, err := os.ReadFile("../../docs/go/tables.md")
 	require.NoError(t, err)
 	source, err := os.ReadFile("manual_test.go")
 	require.NoError(t, err)
-	blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllSubmatch(page, -1)
+	_, section, _ := bytes.Cut(page, []byte("\n## Protobuf messages\n")) // examples/sessions checks the code before it.
+	blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllSubmatch(section, -1)
 	require.NotEmpty(t, blocks)
 	for _, block := range blocks {
 		require.Contains(t, string(source), string(block[1]))

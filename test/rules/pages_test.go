@@ -44,6 +44,9 @@ func TestDocsCheckFindsMissingAndRepeatedPages(t *testing.T) {
 	}
 }
 
+// recoveryPage has every procedure that gets data back. Its first table sends the reader to one of them.
+const recoveryPage = "docs/failures/get-data-back.md"
+
 const (
 	guideWordsMax  = 3000
 	oldReleasesMax = 10 // in all guides together
@@ -52,7 +55,7 @@ const (
 var (
 	// releasePages have the differences between releases as a topic.
 	releasePages = []string{
-		"docs/reference/upgrade-notes.md", "docs/reference/formats.md", "docs/reference/client-protocol.md",
+		"docs/operate/upgrades.md", "docs/spec/formats.md", "docs/spec/client-protocol.md",
 	}
 	dottedNumber = regexp.MustCompile(`\d+(?:\.\d+)+(?:-dev)?`)
 	release      = regexp.MustCompile(`^0\.[1-9]\d*\.0$`)
@@ -65,7 +68,9 @@ func inManual(name string) bool {
 }
 
 // isReference reports whether a page is looked up, not read. Such a page may have any length.
-func isReference(name string) bool { return strings.HasPrefix(name, "docs/reference/") }
+func isReference(name string) bool {
+	return strings.HasPrefix(name, "docs/reference/") || strings.HasPrefix(name, "docs/spec/")
+}
 
 // guideFaults returns the guides that are too long. If the guides name releases too often, it also returns each mention.
 func guideFaults(all map[string]string) (faults []string) {
@@ -75,12 +80,13 @@ func guideFaults(all map[string]string) (faults []string) {
 			continue
 		}
 		words := len(strings.Fields(all[name]))
-		if words > guideWordsMax && !isReference(name) && name != troubleshootingPage {
+		isLookedUp := isReference(name) || name == troubleshootingPage || name == recoveryPage
+		if words > guideWordsMax && !isLookedUp {
 			faults = append(faults, fmt.Sprintf("%s has %d words; split it by reader", name, words))
 		}
 		for _, number := range dottedNumber.FindAllString(all[name], -1) {
 			if release.MatchString(number) && !slices.Contains(releasePages, name) {
-				mentions = append(mentions, fmt.Sprintf("%s names %s; move that to docs/reference/upgrade-notes.md", name, number))
+				mentions = append(mentions, fmt.Sprintf("%s names %s; move that to docs/operate/upgrades.md", name, number))
 			}
 		}
 	}
@@ -97,10 +103,10 @@ func TestGuidesAreShortAndRarelyNameOldReleases(t *testing.T) {
 func TestGuideRuleFindsLongPagesAndOldReleases(t *testing.T) {
 	long := strings.Repeat("0.3.0 ", guideWordsMax+1)
 	all := map[string]string{
-		"docs/a.md":                 strings.Repeat("word ", guideWordsMax),
-		"docs/b.md":                 strings.Repeat("Since 0.2.0. ", oldReleasesMax) + "10.0.1.0 0.5.0-dev 0.4 ms",
-		"docs/reference/formats.md": long,
-		"docs/dev/c.md":             long,
+		"docs/a.md":            strings.Repeat("word ", guideWordsMax),
+		"docs/b.md":            strings.Repeat("Since 0.2.0. ", oldReleasesMax) + "10.0.1.0 0.5.0-dev 0.4 ms",
+		"docs/spec/formats.md": long,
+		"docs/dev/c.md":        long,
 	}
 	if got := guideFaults(all); len(got) != 0 {
 		t.Errorf("pages at the limits were refused: %q", got)

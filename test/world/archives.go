@@ -19,7 +19,7 @@ import (
 )
 
 // disturbArchive starts a period whose times the archive may refuse to restore. Call end to close the period. It has an
-// effect only where docs/reference/backups.md allows such refusals: with a short log, which causes gaps, or with several groups, of
+// effect only where docs/operate/backup.md allows such refusals: with a short log, which causes gaps, or with several groups, of
 // which one may lose its majority.
 func (w *world) disturbArchive() (end func()) {
 	began := w.Elapsed()
@@ -69,7 +69,7 @@ func (w *world) archivedTime() (at moment, ok bool) {
 }
 
 // beginsBehind reports whether the history in a file begins while a clock was behind. No earlier entry then contradicts that
-// clock: docs/reference/backups.md states this limit.
+// clock: docs/operate/backup.md states this limit.
 func (w *world) beginsBehind(file string) (behind bool) {
 	w.own(backupfile.WithParts(file, func(parts *backupfile.Parts) error {
 		behind = slices.ContainsFunc(parts.Info.Groups(), func(info backupfile.Info) bool {
@@ -81,7 +81,7 @@ func (w *world) beginsBehind(file string) (behind bool) {
 }
 
 // isClockGap reports whether a restore was refused because the catalog lacks a time that a clock has jumped across. The
-// catalog is mostly idle, and an idle period looks like that jump: docs/reference/backups.md states this limit.
+// catalog is mostly idle, and an idle period looks like that jump: docs/operate/backup.md states this limit.
 func (w *world) isClockGap(at moment, err error) bool {
 	return err != nil && within(w.crossed, at) && strings.Contains(err.Error(), "the catalog of shards") &&
 		strings.Contains(err.Error(), "it has a gap there")
@@ -164,7 +164,7 @@ func (w *world) loseObject() {
 }
 
 // loseLiveObject deletes an object while the archiver runs. If the last good backup advances after the delay that
-// docs/reference/backups.md states, the archive must restore the writes up to its time.
+// docs/operate/backup.md states, the archive must restore the writes up to its time.
 func (w *world) loseLiveObject() {
 	const noticed = 3 * time.Minute
 	name := pick(w, w.objects()...)
@@ -313,5 +313,5 @@ func (w *world) neglectArchive() {
 	w.require(w.eventually(func() error { return w.archiveSignals(false) }), ruleTruth, "a working archive is reported as behind")
 }
 
-// archiveLagMax is the time after which docs/operate/archive.md says that an archive counts as behind.
+// archiveLagMax is the time after which docs/operate/backup.md#start-an-archive says that an archive counts as behind.
 const archiveLagMax = 150 * time.Second

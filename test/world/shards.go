@@ -72,7 +72,7 @@ func (w *world) createAndDeleteSet() {
 		})
 	}
 	// Exclude this period's backups and times from later restores. A rollback refuses a backup that contains the deleted
-	// set, and docs/reference/backups.md lists such times as exceptions.
+	// set, and docs/operate/backup.md lists such times as exceptions.
 	w.backups, w.dubious = w.backups[:kept], append(w.dubious, period{began - 31*time.Second, w.Elapsed() + time.Minute})
 }
 

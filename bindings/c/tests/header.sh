@@ -32,7 +32,6 @@ snippet() { # snippet COMPILER FENCE LANGUAGE PAGE: compiles that block of the p
 	[ -s "$work/snippet" ] && "$1" -x "$3" -Wall -Werror -Ibindings/c/include -Ibindings/cpp/include -fsyntax-only "$work/snippet" ||
 		fail "the $2 block of $4 does not compile"
 }
-snippet gcc c c README.md
 snippet gcc c c docs/build/shards.md
 snippet g++ cpp c++ docs/build/shards.md
 

@@ -129,7 +129,7 @@ def as_config(config: Union[Config, Path]) -> Config:
 
 
 class TLS(NamedTuple):
-    """The paths of three PEM files. docs/operate/tls.md lists the names that a certificate must contain."""
+    """The paths of three PEM files. docs/operate/secrets.md lists the names that a certificate must contain."""
 
     certificate: Path
     key: Path

@@ -332,7 +332,7 @@ class Server(AdminCaller):
     another, so a slow call delays the other shards of this server. See docs/build/shards.md.
 
     With ``witness``, the server votes and stores the log, but executes nothing: ``machine`` stays empty, and ``query``
-    and ``barrier`` raise Behind. A start without it makes the server a full member. See docs/operate/two-sites.md.
+    and ``barrier`` raise Behind. A start without it makes the server a full member. See docs/operate/members.md#two-sites.
     """
 
     witness = False

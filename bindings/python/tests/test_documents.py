@@ -105,7 +105,8 @@ def test_the_fastapi_routes_of_the_manual_run_on_a_cluster_in_memory(tmp_path: P
 
 def test_no_deposit_fails_while_the_bank_gains_a_field(monkeypatch) -> None:
     example = PACKAGE.parents[1] / "examples" / "upgrade"
-    section = (PAGES / "changing-a-class.md").read_text().partition("## Add a field without a failed call")[2].partition("\n## ")[0]
+    page = (PAGES / "types.md").read_text()
+    section = page.partition("### Add a field without a failed call")[2].partition("\n### ")[0]
     command, caller = re.findall(r"```py\n(.*?)```", section, flags=re.S)
     assert all(block in (example / "v2.py").read_text() for block in (textwrap.indent(command, "    "), caller))
     monkeypatch.syspath_prepend(example)

@@ -1,5 +1,5 @@
 // Package datadir owns the layout of a server's data directory. No other package knows the names of its files.
-// docs/reference/formats.md describes the files; the contents of the log and snapshot directories belong to package persistentlog.
+// docs/spec/formats.md describes the files; the contents of the log and snapshot directories belong to package persistentlog.
 package datadir
 
 import (

@@ -14,13 +14,13 @@ import (
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
-var rewriteDocs = flag.Bool("rewrite-docs", false, "write the servers' lines in docs/reference/client-protocol.md anew instead of comparing with them")
+var rewriteDocs = flag.Bool("rewrite-docs", false, "write the servers' lines in docs/spec/client-protocol.md anew instead of comparing with them")
 
-const clientProtocol = "../../../docs/reference/client-protocol.md"
+const clientProtocol = "../../../docs/spec/client-protocol.md"
 
 var hexBytes = regexp.MustCompile(`^[0-9a-f ]*`)
 
-// This test replays every example in docs/reference/client-protocol.md. It sends each line that begins with ">", and compares the
+// This test replays every example in docs/spec/client-protocol.md. It sends each line that begins with ">", and compares the
 // response byte for byte with the line that begins with "<".
 func TestDocumentedExchangesMatchTheServer(t *testing.T) {
 	text, err := os.ReadFile(clientProtocol)

@@ -296,7 +296,7 @@ func (v *volumeRun) read(r *replica, served func()) {
 }
 
 // hasIncomparableLeader reports whether a late host has won the election after a common start, and has compacted the
-// shared entries since its image was taken. It then overwrites the others' writes, as docs/failures/lost-disk.md says.
+// shared entries since its image was taken. It then overwrites the others' writes, as docs/failures/get-data-back.md#replace-the-lost-disk says.
 func (v *volumeRun) hasIncomparableLeader(group raft.GroupID) bool {
 	return v.shared != nil && slices.ContainsFunc(v.late, func(h *host) bool {
 		st := h.replicas[group-1].core.Status()

@@ -66,7 +66,7 @@ class Reader {
 using Snapshot = std::function<void(Writer &)>;
 
 /* A query throws this to make its caller wait: `throw oarlock::NotYet{key}`. The server runs the query again after a
- * command has passed one of the topics to mark_changed, or after every batch if there are none. See docs/build/waiting.md. */
+ * command has passed one of the topics to mark_changed, or after every batch if there are none. See docs/build/reads.md. */
 class NotYet : public std::exception {
   public:
     NotYet() = default;

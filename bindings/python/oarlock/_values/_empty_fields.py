@@ -12,7 +12,7 @@ from .._warnings import show_warning
 from ._records import DeclaredDefault, Obstacle
 from ._types import SCALARS, Field
 
-_MIGRATE = "set the field in a migration (docs/python/changing-a-class.md#convert-the-state)"
+_MIGRATE = "set the field in a migration (docs/python/types.md#convert-the-state)"
 
 _REASONS = {
     Obstacle.NOT_ACTIVE: (
