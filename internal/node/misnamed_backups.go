@@ -13,7 +13,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/oarlock/oarlock/archive"
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/node/datadir"
 )
@@ -68,10 +67,12 @@ func findArchive(dir datadir.Dir) (location string, found bool) {
 	return "", false
 }
 
+// isArchiveObject knows how such names begin. Package archive would link its compression into the programs that use slim.
 func isArchiveObject(name string) bool {
-	_, ok := archive.NameTime(filepath.Base(name))
-	return ok
+	return archiveObjectRegexp.MatchString(filepath.Base(name))
 }
+
+var archiveObjectRegexp = regexp.MustCompile(`(full|tail|log)-\d{20}-\d{20}-`)
 
 // headBytes covers the header of a gzip file, and the first bytes of its content.
 const headBytes = 4 << 10
