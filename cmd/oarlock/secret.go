@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"os"
 
 	"github.com/spf13/cobra"
 
@@ -30,23 +29,13 @@ func newSecret() *cobra.Command {
 				return withCode(exitUsage, err)
 			}
 		}
-		if err := hideFromOthers(os.Stdout); err != nil {
+		if err := makeOutputPrivate(); err != nil {
 			return fmt.Errorf("cannot keep other users from reading the output file; use a file that you own, or a pipe: %w", err)
 		}
 		_, err = fmt.Fprintln(stdout, line)
 		return err
 	}
 	return c
-}
-
-// hideFromOthers makes a regular file private. The shell creates the target of ">" for all to read, under the usual umask.
-func hideFromOthers(output *os.File) error {
-	const groupAndOthers = 0o077
-	info, err := output.Stat()
-	if err != nil || !info.Mode().IsRegular() || info.Mode()&groupAndOthers == 0 {
-		return err
-	}
-	return output.Chmod(info.Mode() &^ groupAndOthers)
 }
 
 func tokenOf(client string) (string, error) {

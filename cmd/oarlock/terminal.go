@@ -50,6 +50,16 @@ func outputIsTerminal() bool { return isTerminal(os.Stdout) }
 
 func stderrIsTerminal() bool { return isTerminal(os.Stderr) }
 
+// makeOutputPrivate keeps other users out of a file that gets the output. Under the usual umask, a shell lets all read it.
+func makeOutputPrivate() error {
+	const groupAndOthers = 0o077
+	info, err := os.Stdout.Stat()
+	if err != nil || !info.Mode().IsRegular() || info.Mode()&groupAndOthers == 0 {
+		return err
+	}
+	return os.Stdout.Chmod(info.Mode() &^ groupAndOthers)
+}
+
 // shareStreams gives a child process the standard streams. The child writes to them directly, so its output is not escaped.
 func shareStreams(child *exec.Cmd) (outputIsTerminal bool) {
 	child.Stdin, child.Stdout, child.Stderr = os.Stdin, os.Stdout, os.Stderr
