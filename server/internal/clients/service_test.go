@@ -35,6 +35,25 @@ func withService(t *testing.T, o Options, story func(t *testing.T, f *fakeBacken
 	})
 }
 
+// failingConn fails every read.
+type failingConn struct {
+	net.Conn
+	err error
+}
+
+func (c failingConn) Read([]byte) (int, error) { return 0, &net.OpError{Op: "read", Err: c.err} }
+
+func TestClientThatResetsItsConnectionCausesNoWarning(t *testing.T) {
+	for cause, warns := range map[error]bool{syscall.ECONNRESET: false, syscall.EIO: true} {
+		var log strings.Builder
+		c := New(newFakeBackend(), Options{}, slog.New(slog.NewTextHandler(&log, nil)))
+		conn, _ := net.Pipe()
+		c.ServeConn(failingConn{conn, cause})
+		c.Close()
+		require.Equal(t, warns, strings.Contains(log.String(), "client dropped"), cause)
+	}
+}
+
 func TestEveryMethodIsAnswered(t *testing.T) {
 	withService(t, Options{}, func(t *testing.T, f *fakeBackend, c *Service) {
 		v := connectClient(t, c)
