@@ -465,9 +465,10 @@ class _QueueMethods(_Holds[_V]):
     def get(self, *, timeout: Optional[float] = NO_WAIT) -> _V:
         """Removes and returns the first item. Without ``timeout``, raises IndexError if the queue is empty.
 
-        With ``timeout``, waits for an item for that many seconds, or forever if it is None, and then raises Empty. If
-        such a call times out or is cancelled just as it takes an item, the item is put back. Outside a cluster, and
-        inside a command, ``get`` never waits.
+        With ``timeout``, waits for an item for that many seconds, or forever if it is None, and then raises Empty.
+        Outside a cluster, and inside a command, ``get`` never waits.
+
+        If a call times out or is cancelled just as it takes an item, the item is put back.
         """
         if timeout is not NO_WAIT and len(self) == 0:
             raise Empty("the queue is empty")

@@ -87,25 +87,44 @@ def test_get_times_out_or_receives_a_later_item(threads, rules):
             jobs.get(timeout=-1)
 
 
+@pytest.mark.parametrize("arguments", [{"timeout": 0}, {}], ids=["timeout", "plain"])
 @pytest.mark.parametrize(("rules", "order"), [("finalized", "ab"), ("legacy", "ba")])
-def test_an_item_that_arrives_after_its_caller_timed_out_is_put_back(rules, order):
+def test_an_item_that_arrives_after_its_caller_timed_out_is_put_back(rules, order, arguments):
     client, gate = OneReplica(Queue, rules), threading.Event()
     with client.connect(TIMEOUT) as jobs:
         jobs.put("a")
         jobs.put("b")
         client.before_command = lambda call: gate.wait(TIMEOUT)
         with pytest.raises(oarlock.ProposalTimeout):
-            oarlock.using(jobs, timeout=0.01).get(timeout=0)
+            oarlock.using(jobs, timeout=0.01).get(**arguments)
         gate.set()
     assert "".join(client.replica.state) == order and len(client.commands) >= 4
 
 
+@pytest.mark.parametrize("rules", ["finalized", "legacy"])
+def test_a_plain_get_fails_like_a_single_command(rules):
+    def unavailable(_):
+        raise oarlock.NotSentTimeout("no server answers")
+
+    client = OneReplica(Queue, rules)
+    with client.connect() as jobs:
+        with pytest.raises(IndexError, match="the queue is empty") as raised:
+            jobs.get()
+        assert type(raised.value) is IndexError and raised.value.applied
+        jobs.put(None)
+        assert jobs.get() is None
+        client.before_query = client.before_command = unavailable
+        with pytest.raises(oarlock.NotSentTimeout):
+            jobs.get()
+
+
+@pytest.mark.parametrize("waits", [True, False], ids=["timeout", "plain"])
 @pytest.mark.parametrize("seed", SEEDS)
-def test_cancelled_consumers_lose_and_repeat_no_item(make_config, seed):
+def test_cancelled_consumers_lose_and_repeat_no_item(make_config, seed, waits):
     config, rng, received = make_config(**STABLE_LEADER), random.Random(seed), []
 
     async def consume(jobs):
-        received.append(await jobs.get(timeout=rng.choice([None, 0, 0.002])))
+        received.append(await (jobs.get(timeout=rng.choice([None, 0, 0.002])) if waits else jobs.get()))
 
     async def main():
         async with oarlock.aio.serve(Queue, config, 1, timeout=TIMEOUT) as served:
@@ -118,7 +137,7 @@ def test_cancelled_consumers_lose_and_repeat_no_item(make_config, seed):
                     for task in tasks:
                         task.cancel()
                     for result in await asyncio.gather(*tasks, return_exceptions=True):
-                        assert result is None or isinstance(result, (Empty, asyncio.CancelledError))
+                        assert result is None or isinstance(result, (Empty if waits else IndexError, asyncio.CancelledError))
             return await served.copy()
 
     left = asyncio.run(main())
