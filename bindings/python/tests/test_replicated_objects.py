@@ -271,6 +271,21 @@ def test_a_strict_class_must_declare_a_renamed_attribute():
     assert vars(dropping.state) == {"used": []} and dropping._inspection()["dropped"] == ["Shop._used"]
 
 
+def test_a_starting_replica_refuses_an_undeclared_rename_in_a_group_that_is_not_strict():
+    def first(self):
+        self.used = []
+
+    def second(self):
+        self.taken = []
+
+    old = oarlock.Replica(with_constructor(first))
+    old.state.used.append(1)
+    with pytest.raises(RuntimeError, match=r'dropped=\["used"\].*renamed={"used": "taken"}'):
+        restored(old, with_constructor(second))
+    assert restored(old, with_constructor(second, renamed={"used": "taken"})).state.taken == [1]
+    assert restored(old, with_constructor(second, dropped=["used"])).state.taken == []
+
+
 @pytest.mark.parametrize(("owner", "key"), [("self", "last"), ("self.basket", "Basket.last")])
 def test_a_renamed_attribute_that_only_a_command_sets_is_listed(owner, key):
     def release(body, **options):

@@ -277,10 +277,11 @@ def vouchers(name, fields=(), **options):
     return oarlock.Replica(oarlock.replicated(**options)(kind))
 
 
-def test_a_replaced_attribute_is_a_problem_that_only_strict_refuses():
-    old = vouchers("used")
+def test_a_replaced_attribute_is_a_problem_on_a_running_replica():
+    old, running = vouchers("used"), vouchers("spent")
     old.state.used.add("A")
-    new = start(vouchers("spent"), old.schema(), source=old)
+    running.state.spent.add("B")
+    new = start(start(vouchers("spent"), running.schema(), source=running), old.schema(), source=old)
     assert re.search("used.*spent", new._inspection()["problems"][0])
     assert new._inspection()["dropped"] == ["Vouchers.used"]
     assert start(vouchers("used"), old.schema(), source=new).state.used == {"A"}
