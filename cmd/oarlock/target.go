@@ -114,11 +114,18 @@ func (t target) loadWithOriginal(ctx context.Context) (conf *config.Config, writ
 		return conf, nil, err
 	}
 	conf, err = loadConfig(t.path)
-	if err != nil || t.redirects {
+	if err != nil || t.redirects && t.observes {
 		return conf, nil, err
 	}
 	cluster := t.inspect(conf)
 	cluster.Limit = t.timeout
+	if t.redirects {
+		// The client finds moved servers by itself, but a redirect would also lead it from a copy to the originals.
+		listed := slices.Clone(conf.Members)
+		err = t.followFile(ctx, cluster)
+		conf.Members = listed
+		return conf, nil, err
+	}
 	if conf.Path() == t.path {
 		written = slices.Clone(conf.Members)
 		return conf, written, t.followFile(ctx, cluster)

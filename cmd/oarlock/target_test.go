@@ -279,6 +279,10 @@ func TestFileOfACopyNeverLeadsToTheOriginals(t *testing.T) {
 	awaitOutput(t, copied.address(1), "status", copied.config(1))
 	// The command waits only briefly for the originals, so a busy machine may need several attempts.
 	awaitOutput(t, "server 1 runs twice", "rollback", copied.config(1), file, "--confirm", c.name, "--timeout", "10s").fails(t, exitFailed)
+	for _, config := range []string{copied.config(1), copied.data(1)} {
+		awaitOutput(t, "server 1 runs twice", "kv", "-c", config, "put", "k", "v").fails(t, exitNoResult)
+	}
+	oarlock(t, "kv", "-c", c.config(1), "put", "k", "v").succeeds(t)
 	third.kill()
 	oarlock(t, "leader", "show", c.config(1)).succeeds(t)
 }
