@@ -437,3 +437,44 @@ func TestMistakesWithAListenerOrAProfileAreReported(t *testing.T) {
 		return strings.Contains(strings.Join(n.Status().Problems, ""), "accepts no connections any more")
 	}, testTimeout, 10*time.Millisecond)
 }
+
+// typedWithoutSnapshot is a model that takes no snapshot when it closes, as after a crash.
+type typedWithoutSnapshot struct {
+	oarlock.StateMachine
+	statemachine.Typed
+}
+
+func TestDurableMachineRefusesTheLogOfAModel(t *testing.T) {
+	t.Parallel()
+	ctx, m := testcluster.Context(t), movedShopModel(1)
+	model := m.New()
+	o := testOptions(t, t.TempDir(), 1, freeAddress(t), typedWithoutSnapshot{model, model.(statemachine.Typed)})
+	first, err := oarlock.Create(o)
+	require.NoError(t, err)
+	_, err = m.Propose(ctx, first, "oar")
+	require.NoError(t, err)
+	require.NoError(t, first.Close())
+
+	var applied atomic.Bool
+	durable, err := pebblestate.Open(t.TempDir(), pebblestate.Options{
+		Name: "shop", CacheBytes: 1 << 20,
+		Apply: func(*pebblestate.Tx, oarlock.Entry) []byte { applied.Store(true); return nil },
+		Query: func(*pebblestate.View, []byte) ([]byte, error) { return nil, nil },
+	})
+	require.NoError(t, err)
+	o.Machine = durable
+	second, err := oarlock.Start(o)
+	if err == nil {
+		_, err = second.Query(ctx, nil)
+		err = errors.Join(err, second.Close())
+	}
+	require.NoError(t, durable.Close())
+	require.False(t, applied.Load(), "the model's command has reached Apply")
+	require.ErrorContains(t, err, "a model or a replicated class")
+
+	o.Machine = m.New()
+	third, err := oarlock.Start(o)
+	require.NoError(t, err)
+	closeAtCleanup(t, third)
+	require.NoError(t, m.Read(ctx, third, func(s *movedShop) { require.Equal(t, -1, s.Stock["oar"]) }))
+}
