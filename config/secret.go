@@ -8,7 +8,6 @@ import (
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/node/certs"
 	"github.com/oarlock/oarlock/internal/secret"
-	"github.com/oarlock/oarlock/internal/system/workdir"
 )
 
 const secretFileKey = "cluster.secret_file"
@@ -56,7 +55,7 @@ func (c *Config) readSecretFile() (*secret.Secret, error) {
 	if c.SecretFile == "" {
 		return nil, nil
 	}
-	return secret.FromFile(workdir.Pin(c.resolvePath(c.SecretFile)), secretFileKey)
+	return secret.FromFile(c.resolvePath(c.SecretFile), secretFileKey)
 }
 
 // checkSecret finds the mistakes that do not depend on the environment.

@@ -243,3 +243,39 @@ func TestPlainServersOfTheLastReleaseReachTheSecretAndRotateItWithoutAFailedWrit
 		old.token("app").run("member", "wait", m.path).fails(t, exitFailed, "has another secret")
 	})
 }
+
+func TestTokenThatIsRevokedBesideTheSecretStaysRevokedAfterARestore(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	c, servers, dir := newListCluster(t, "shop", 1), newHolder(t), t.TempDir()
+	secretFile, backupFile := filepath.Join(dir, "secret.txt"), filepath.Join(dir, "backup")
+	require.NoError(t, os.WriteFile(secretFile, []byte(servers.line), 0o600))
+	start := func() *testNode {
+		server := runUntilTestEnds(t, exec.Command(binary, c.args(1)...), secret.FileVariable+"="+secretFile)
+		servers.run("member", "wait", c.address(1)).succeeds(t)
+		return server
+	}
+	restore := func(old *testNode) *testNode {
+		require.Zero(t, old.terminate())
+		require.NoError(t, os.RemoveAll(c.data(1)))
+		require.NoError(t, os.Mkdir(c.data(1), 0o700))
+		content, err := os.ReadFile(backupFile)
+		require.NoError(t, err)
+		require.NoError(t, os.WriteFile(filepath.Join(c.data(1), "restore.backup"), content, 0o600))
+		return start()
+	}
+	const reminder = "no token is revoked"
+	server := start()
+	servers.run("backup", c.address(1), backupFile).succeeds(t)
+	require.NoError(t, os.WriteFile(secretFile+".revoked", []byte("leaked\n"), 0o600))
+
+	server = restore(server)
+	refusal := servers.token("leaked").run("kv", "put", "-c", c.address(1), "k", "v")
+	refusal.fails(t, exitNoResult, "the token is probably revoked")
+	servers.token("app").run("kv", "put", "-c", c.address(1), "k", "v").succeeds(t)
+	require.NotContains(t, servers.run("member", "wait", c.address(1)).stderr, reminder)
+
+	require.NoError(t, os.Remove(secretFile+".revoked"))
+	restore(server)
+	require.Contains(t, servers.run("member", "wait", c.address(1)).stderr, reminder)
+}

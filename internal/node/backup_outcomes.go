@@ -64,7 +64,7 @@ func (s *Server) reportBackups() {
 	}
 	s.loadRestore()
 	if s.isRecentlyRestored() {
-		s.logger.Info(restore.ReportLogMessage, "report", s.backups.restored)
+		s.logger.Info(restore.ReportLogMessage, "report", s.describeRestore())
 	}
 	var unused []string
 	if s.backups.mayCreateCluster {
@@ -128,9 +128,18 @@ func (s *Server) isRecentlyRestored() bool {
 	return status.LastBackup.IsZero()
 }
 
+// describeRestore reminds of the revoked tokens, because no backup has them. The server cannot know whether there were any.
+func (s *Server) describeRestore() string {
+	if s.spec.Secret == nil || len(s.transport.files.Revocations()) > 0 {
+		return s.backups.restored
+	}
+	return fmt.Sprintf("%s; no token is revoked, so if the old cluster had a file `%s`, copy it into each data directory",
+		s.backups.restored, datadir.RevokedName)
+}
+
 func (s *Server) describeBackups() (reports []string, source string) {
 	if s.isRecentlyRestored() {
-		reports = append(reports, s.backups.restored)
+		reports = append(reports, s.describeRestore())
 	}
 	return append(reports, s.unusedBackups()...), s.backups.source
 }

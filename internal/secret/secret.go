@@ -60,6 +60,8 @@ func (t Text) LogValue() slog.Value { return slog.StringValue(fmt.Sprint(t)) }
 type Secret struct {
 	values []value
 	source string // where the text comes from, for errors
+	// revoked is the path of the list of revoked names beside the secret's file. It is "" if the text is not from a file.
+	revoked string
 }
 
 // value is one secret or one token.

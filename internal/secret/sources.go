@@ -15,7 +15,11 @@ const (
 	FileVariable = "OARLOCK_SECRET_FILE"
 )
 
-const fileBytesMax = 4 << 10
+const (
+	fileBytesMax = 4 << 10
+	// revokedSuffix is appended to the path of the secret's file, to name a list of revoked names.
+	revokedSuffix = ".revoked"
+)
 
 // Getenv reads a variable. The C library replaces it, because Go's copy of the environment lacks the host's later changes.
 var Getenv = os.Getenv
@@ -28,7 +32,7 @@ func FromEnvironment() (*Secret, error) {
 	case text != "":
 		return Parse(text, "$"+Variable)
 	case path != "":
-		return FromFile(workdir.Pin(path), "$"+FileVariable)
+		return FromFile(path, "$"+FileVariable)
 	}
 	return nil, nil
 }
@@ -41,11 +45,13 @@ func FromOption(text Text) (*Secret, error) {
 	return Parse(string(text), "the program's option for the secret")
 }
 
-// FromFile reads the file at a path from workdir.Pin. source names the setting that has the path.
+// FromFile reads a file. source names the setting that has the path.
 func FromFile(path, source string) (*Secret, error) {
 	if IsQuotedIn(path) {
 		return nil, fmt.Errorf("%s must be the path of a file, but has the secret itself; put that into $%s", source, Variable)
 	}
+	revoked := workdir.Pin(path + revokedSuffix)
+	path = workdir.Pin(path)
 	content, err := workdir.Use(path, func(located string) ([]byte, error) { return smallfile.ReadAgain(located, fileBytesMax) })
 	if err == nil {
 		content, err = textfile.Decode(content)
@@ -53,5 +59,14 @@ func FromFile(path, source string) (*Secret, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot read the file of %s: %w", source, err)
 	}
-	return Parse(string(content), fmt.Sprintf("the file %s (%s)", path, source))
+	s, err := Parse(string(content), fmt.Sprintf("the file %s (%s)", path, source))
+	if err != nil {
+		return nil, err
+	}
+	s.revoked = revoked
+	return s, nil
 }
+
+// RevokedFile returns the path of the list of revoked names beside the secret's file. Unlike a list in the data
+// directory, it outlasts a restore. The result is "" if the secret is not from a file.
+func (s *Secret) RevokedFile() string { return s.revoked }

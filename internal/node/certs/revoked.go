@@ -29,11 +29,13 @@ const (
 // revocations watches the file of revoked names, and closes the connections to the peers that it lists.
 type revocations struct {
 	path     string
+	also     string // a second file, which only a server with a secret has, and never writes; or ""
 	interval time.Duration
 	parse    func(path, content string) revokedList
 
-	readMu  sync.Mutex // held while the file is read; guards content
-	content []byte
+	readMu      sync.Mutex // held while the files are read; guards their contents
+	content     []byte
+	alsoContent []byte
 
 	mu         sync.Mutex
 	list       revokedList
@@ -67,23 +69,43 @@ func (r *revocations) reload() error {
 }
 
 func (r *revocations) reloadLocked() error {
-	content, err := readFile(r.path)
-	if errors.Is(err, fs.ErrNotExist) {
-		err = nil
-	} else if err == nil {
-		content, err = decodeRevoked(r.path, content)
-	}
-	if err != nil {
-		err = fmt.Errorf("cannot read the revoked names: %w; make the file readable, or remove it", err)
-	}
+	content, err := readRevoked(r.path, r.content)
+	alsoContent, alsoErr := readRevoked(r.also, r.alsoContent)
+	err = errors.Join(err, alsoErr)
 	r.mu.Lock()
 	r.unreadable = err
 	r.mu.Unlock()
-	if err == nil && !bytes.Equal(content, r.content) {
-		r.content = content
-		r.activate(r.parse(r.path, string(content)))
+	if !bytes.Equal(content, r.content) || !bytes.Equal(alsoContent, r.alsoContent) {
+		r.content, r.alsoContent = content, alsoContent
+		r.activate(r.parse(r.path, string(content)).withTokens(r.parse(r.also, string(alsoContent))))
 	}
 	return err
+}
+
+// readRevoked returns the text of a file, which may be missing. With an error, it returns old.
+func readRevoked(path string, old []byte) ([]byte, error) {
+	if path == "" {
+		return nil, nil
+	}
+	content, err := readFile(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if err == nil {
+		content, err = decodeRevoked(path, content)
+	}
+	if err != nil {
+		return old, fmt.Errorf("cannot read the revoked names: %w; make the file readable, or remove it", err)
+	}
+	return content, nil
+}
+
+// files names the files for a message.
+func (r *revocations) files() string {
+	if r.also == "" {
+		return r.path
+	}
+	return r.path + " or " + r.also
 }
 
 func (r *revocations) activate(list revokedList) {
@@ -94,7 +116,7 @@ func (r *revocations) activate(list revokedList) {
 	if logger == nil {
 		logger = slog.New(slog.DiscardHandler)
 	}
-	logger.Info("revoked names in use", "file", r.path, "names", len(list.names))
+	logger.Info("revoked names in use", "file", r.files(), "names", len(list.names))
 	for conn, chain := range conns {
 		if err := r.check(chain); err != nil {
 			logger.Warn("closing the connection of a revoked certificate", "remote", conn.RemoteAddr(), "error", err)
@@ -122,7 +144,7 @@ func (r *revocations) checkLocked(chain []*x509.Certificate) error {
 		// Always check the common name too: it may be the only name that distinguishes two servers.
 		for _, name := range append(clientNames(c), c.Subject.CommonName, serialPrefix+c.SerialNumber.Text(16)) {
 			if r.list.has(name) {
-				return fmt.Errorf("%s is revoked: %s lists %q", describe(c), r.path, name)
+				return fmt.Errorf("%s is revoked: %s lists %q", describe(c), r.files(), name)
 			}
 		}
 	}
@@ -134,7 +156,7 @@ func (r *revocations) checkLocked(chain []*x509.Certificate) error {
 func (r *revocations) report(logger *slog.Logger, own []*x509.Certificate) error {
 	r.mu.Lock()
 	if r.logger == nil && len(r.list.names) > 0 {
-		logger.Info("revoked names in use", "file", r.path, "names", len(r.list.names))
+		logger.Info("revoked names in use", "file", r.files(), "names", len(r.list.names))
 	}
 	r.logger = logger
 	r.mu.Unlock()

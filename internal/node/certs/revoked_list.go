@@ -2,8 +2,10 @@ package certs
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
+	"maps"
 	"math/big"
 	"net"
 	"regexp"
@@ -41,6 +43,13 @@ type fileLine struct {
 func (l revokedList) has(name string) bool {
 	name = strings.ToLower(name)
 	return l.names[name] || l.serials[name]
+}
+
+// withTokens adds a result of parseRevokedTokens to a list that is not yet in use.
+func (l revokedList) withTokens(other revokedList) revokedList {
+	maps.Copy(l.names, other.names)
+	l.lines, l.badLine = append(l.lines, other.lines...), cmp.Or(l.badLine, other.badLine)
+	return l
 }
 
 var (

@@ -18,13 +18,14 @@ import (
 )
 
 // OfSecret returns the credentials of a server that has a secret instead of certificates. revoked is the path of the file of
-// revoked names. With orPlain, the server also accepts and opens connections without TLS.
+// revoked names, which adds to the one beside the secret's file. With orPlain, the server also accepts and opens
+// connections without TLS.
 func OfSecret(s *secret.Secret, cluster raft.ClusterID, revoked string, orPlain bool) (*Files, error) {
 	f := &Files{
 		owner: Owner{Cluster: cluster}, now: time.Now, revoked: newRevocations(revoked), secret: s, orPlain: orPlain,
 		newestPair: new(keyPair), newestTrust: new(authorities),
 	}
-	f.revoked.parse = parseRevokedTokens
+	f.revoked.parse, f.revoked.also = parseRevokedTokens, s.RevokedFile()
 	accept, err := s.Accept(ServerURI(cluster))
 	if err := errors.Join(err, f.revoked.reload()); err != nil {
 		return nil, err
