@@ -327,9 +327,10 @@ func (n *Node) advanceCatchUp(m Membership) {
 	}
 }
 
-// unprovenVoter returns a new voter that must execute the change's first entry before the change may give up an old voter,
-// or nil. Having the log proves nothing about the state machine, which may stop at an entry that the old voter has
-// executed. Replacing a lost store gives up nothing, and a witness has nothing to prove.
+// unprovenVoter returns a new voter that must execute the change's first entry before the group may depend on it, or nil.
+// The group depends on it if the change gives up an old voter, or if the old voters are not a majority of the new ones.
+// Having the log proves nothing about the state machine, which may fail to restore, or stop at an entry that the old
+// voters have executed. Replacing a lost store gives up nothing, and a witness has nothing to prove.
 func (n *Node) unprovenVoter(m Membership) *progress {
 	givesUp := slices.ContainsFunc(m.Voters, func(old Member) bool {
 		at := indexOf(m.WantedVoters, old.ID)
@@ -339,7 +340,8 @@ func (n *Node) unprovenVoter(m Membership) *progress {
 		isReplaced := m.WantedVoters[at].Store != old.Store
 		return isReplaced && n.isReachable(old) // A store that still responds is not lost.
 	})
-	if !givesUp {
+	isOld := func(v Member) bool { return slices.ContainsFunc(m.Voters, v.sameIdentity) }
+	if !givesUp && n.hasMajority(m.WantedVoters, isOld) {
 		return nil
 	}
 	// A member that reports no executed index for a whole election timeout runs a version that never does.

@@ -114,6 +114,23 @@ func TestGroupOfOneGrowsWithoutAnElection(t *testing.T) {
 	require.Equal(t, term, h.node.hardState.Term)
 }
 
+// If the new voter of a group of one then failed to restore the state, the group would have no majority.
+func TestNewVoterThatTheMajorityNeedsMustFirstExecuteTheLog(t *testing.T) {
+	p := startScripted(t, 1, nil, nil)
+	p.becomeLeader()
+	require.NoError(t, p.h.changeMembership(changeRequest(newChange(ChangeAddVoter, 2))))
+	for range 20 {
+		p.respondFor(p.h.node.config.ElectionTimeoutMin / 4)
+		p.receiveAck(2, p.h.node.terms.last())
+		p.reportApplied(2, 1)
+	}
+	require.Equal(t, membersOf(1).Voters, p.h.node.membership().Voters)
+	require.False(t, p.h.node.membership().Joint())
+	p.reportApplied(2, p.h.node.terms.last())
+	p.respondFor(p.h.node.config.ElectionTimeoutMin / 4)
+	require.Equal(t, membersOf(1, 2).Voters, p.h.node.membership().Voters)
+}
+
 // A leader starts no change before it has committed an entry of its term, or while the last membership is uncommitted.
 // This avoids the bug in dissertation 4.1 (raft-dev, 2015).
 func TestChangeWaitsForTheLeadersFirstCommit(t *testing.T) {
