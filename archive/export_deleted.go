@@ -14,9 +14,9 @@ import (
 )
 
 // hasSetIn reports whether a catalog has the set that Set and SetID choose.
-func (p Point) hasSetIn(state *shards.State) bool {
-	set := state.Set(p.Set)
-	return set != nil && (p.SetID == 0 || p.SetID == set.ID)
+func (at Point) hasSetIn(state *shards.State) bool {
+	set := state.Set(at.Set)
+	return set != nil && (at.SetID == 0 || at.SetID == set.ID)
 }
 
 // setWatcher is a catalog of shards that records until when it had a set.

@@ -205,19 +205,25 @@ func randomPlan(seed uint64, words []string) (plan, error) {
 		if len(chosen) == 0 || len(chosen) < len(only) {
 			continue
 		}
-		var weighted []move
-		for _, m := range chosen {
-			weighted = append(weighted, slices.Repeat([]move{m}, m.weight)...)
-		}
-		for range stepsPerRun {
-			p.steps = append(p.steps, step{weighted[random.IntN(len(weighted))], random.Uint64()})
-		}
+		p.steps = drawSteps(chosen, random)
 		if p.slow || p.faultless {
 			p.steps = p.steps[:stepsPerSlowRun]
 		}
 		return p, nil
 	}
 	return plan{}, fmt.Errorf("no cluster has all of the moves %q; test/world/plan.go lists them", words)
+}
+
+// drawSteps returns the steps of a full run. Each move is as likely as its weight says.
+func drawSteps(from []move, random *rand.Rand) (steps []step) {
+	var weighted []move
+	for _, m := range from {
+		weighted = append(weighted, slices.Repeat([]move{m}, m.weight)...)
+	}
+	for range stepsPerRun {
+		steps = append(steps, step{weighted[random.IntN(len(weighted))], random.Uint64()})
+	}
+	return steps
 }
 
 func newShape(random *rand.Rand) shape {
