@@ -19,15 +19,14 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// startOnSmallDisk starts a server on a private 20 MiB file system, of which a ballast file takes 5 MiB. Creating the
-// returned file deletes the ballast.
+// startOnSmallDisk formats and starts a server on a private 20 MiB file system, of which a ballast file takes 5 MiB.
+// Creating the returned file deletes the ballast.
 func (c *testCluster) startOnSmallDisk(id raft.ServerID) (free string) {
 	t, dir := c.t, c.dataDir(id)
 	script := inNamespace(t, `mkdir -p "$0" "$0.disk" && mount -t tmpfs -o size=20m tmpfs "$0.disk" && mkdir "$0.disk/store" &&
 		mount --bind "$0.disk/store" "$0" && head -c 5242880 /dev/zero >"$0.disk/ballast" || exit 9
 		(until [ -e "$0.free" ] || ! kill -0 $$; do sleep 0.1; done; rm "$0.disk/ballast") >/dev/null 2>&1 &
 		exec "$1" node --init "$2" "$3"`)
-	require.NoError(t, os.RemoveAll(dir))
 	c.startWith(id, exec.Command(script[0], append(script[1:], dir, binary, c.path, strconv.FormatUint(uint64(id), 10))...))
 	return dir + ".free"
 }
@@ -38,7 +37,6 @@ func TestClusterWithFullDisksIsReadOnlyUntilSpaceIsFreed(t *testing.T) {
 	slowtest.Mark(t)
 	t.Parallel()
 	c := newTestCluster(t, 3, func(conf *config.Config) { conf.Snapshots.LogBytes, conf.Snapshots.KeepBytes = 1<<20, 1<<20 })
-	oarlock(t, "init", c.path).succeeds(t) // the servers format new stores on their small disks
 	var free []string
 	for _, m := range c.conf.Members {
 		free = append(free, c.startOnSmallDisk(m.ID))
@@ -84,7 +82,8 @@ func TestOneFullDiskStopsNoServerAndLosesNoWrite(t *testing.T) {
 	slowtest.Mark(t)
 	t.Parallel()
 	c := newTestCluster(t, 3, func(conf *config.Config) { conf.Snapshots.LogBytes, conf.Snapshots.KeepBytes = 1<<20, 1<<20 })
-	oarlock(t, "init", c.path).succeeds(t)
+	oarlock(t, "init", c.path, "--member", "2").succeeds(t)
+	oarlock(t, "init", c.path, "--member", "3").succeeds(t)
 	free := c.startOnSmallDisk(1)
 	c.start(2)
 	c.start(3)
