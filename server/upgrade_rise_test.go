@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -13,11 +14,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
+	"github.com/oarlock/oarlock/transport"
 )
 
 const previousLevel = wire.LevelMax - 1
@@ -361,6 +364,46 @@ func TestCommandsContinueDuringTheTrialSnapshotOfARise(t *testing.T) {
 		time.Sleep(2 * time.Minute)
 		require.EqualValues(t, wire.LevelMax, c.leader().machine.(slowTill).activatedAt.Load())
 	})
+}
+
+func TestLevelWaitsWhileTheReportsOfAMemberAreLost(t *testing.T) {
+	slowtest.Mark(t)
+	inBubble(t, func(t *testing.T) {
+		c := startPreviousTills(t, 3, defaultOptions)
+		c.mustUpgrade(server.UpgradeHold)
+		var silent atomic.Uint64
+		c.options = func(o *server.Options) { o.Transport = silencedReports{o.Transport, &silent} }
+		c.machine = func(m *member) statemachine.StateMachine { return slowTill{&till{tillProgram: c.programs[m.id]}} }
+		c.rollOut(byKill, tillProgram{})
+		time.Sleep(time.Minute)
+		requireWaits(t, c.mustUpgrade(server.UpgradeRelease), previousLevel, "trial snapshot")
+		time.Sleep(time.Second)
+
+		odd := c.others(c.leader())[0] // It has reported that it is ready.
+		silent.Store(uint64(odd.id))
+		synctest.Wait()
+		odd.machine.(slowTill).unstorable = true
+		require.NoError(t, odd.server.TakeSnapshot(t.Context(), group))
+		require.EqualValues(t, previousLevel, c.settled().Level, "the level has risen on an outdated report")
+		silent.Store(0)
+		requireWaits(t, c.settled(), previousLevel, "would lose data")
+
+		c.restart(odd, byKill, tillProgram{})
+		time.Sleep(2 * time.Minute)
+		require.EqualValues(t, wire.LevelMax, c.settled().Level)
+	})
+}
+
+// silencedReports drops the notices of one server.
+type silencedReports struct {
+	transport.Transport
+	server *atomic.Uint64
+}
+
+func (s silencedReports) Send(messages []raft.Message) {
+	s.Transport.Send(slices.DeleteFunc(slices.Clone(messages), func(m raft.Message) bool {
+		return m.Type == raft.MessageNotice && uint64(m.From) == s.server.Load()
+	}))
 }
 
 // bareTill has a hash, but neither versions nor a schema. So its replays are not compared.

@@ -139,6 +139,26 @@ func TestRecoverWarnsOfEveryGroupThatMayLoseWritesWithAnUnreadableDirectory(t *t
 	e.fails(t, exitUsage, "is a data directory")
 }
 
+func TestRecoveryDropsAGroupThatOnlyTheComparedSourceHasOnlyWithConsent(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	c := startGroupCluster(t)
+	oarlock(t, "member", "wait", c.path).succeeds(t)
+	source := filepath.Join(t.TempDir(), "backup")
+	oarlock(t, "backup", c.path, source).succeeds(t)
+	for group := raft.GroupID(1); group <= 2; group++ {
+		c.write(c.connectTo(group), c.written[group], "after the backup", 1, 10)
+	}
+	oarlock(t, "member", "wait", c.path).succeeds(t)
+	c.closeAll()
+
+	args := []string{"--compare", source, c.dataDir(1), "--use=1"} // Server 1 does not host group 3.
+	e, file := c.recoverToNewFile(args...)
+	require.NoFileExists(t, file, "the recovery has dropped a whole group")
+	e.fails(t, exitFailed, "has the groups [3]", "--accept-loss")
+	require.Equal(t, []raft.ServerID{1, 1}, c.recoveredFrom(append(args, "--accept-loss")...))
+}
+
 // A store that stopped just after the bootstrap lists the founders. A founder that an old log shows as removed may have
 // been added again.
 func TestRecoverFindsARunningServerThatOnlyAStoreWithoutEntriesLists(t *testing.T) {

@@ -33,6 +33,7 @@ type ledgerRollout struct {
 	random *rand.Rand
 	next   ledgerRelease
 	isNew  map[raft.ServerID]bool // the server runs next
+	edits  int                    // how often next was edited; each edit is another build
 
 	sent         map[int]booking
 	acknowledged []int
@@ -49,7 +50,7 @@ func startLedgerFrom(t *testing.T, random *rand.Rand, servers int, first, next l
 		Servers: servers, Seed: random.Uint64(),
 		Machine: func(id raft.ServerID) statemachine.StateMachine {
 			if o.isNew[id] {
-				return buildOf(o.next.new(), 2, 0)
+				return buildOf(o.next.new(), 2+o.edits, 0)
 			}
 			return buildOf(first.new(), 1, 0)
 		},
@@ -386,6 +387,37 @@ func TestOnlyADismissalLetsAFaultyReleaseServe(t *testing.T) {
 	})
 }
 
+func TestADismissalCoversNoLaterRelease(t *testing.T) {
+	seed := testcluster.Seed(t)
+	for _, servers := range []int{1, 3} {
+		bubble.Test(t, func(t *testing.T) {
+			o, fee := startLedger(t, rand.New(rand.NewPCG(seed, uint64(servers))), servers, firstLedger), 0
+			for _, isFaulty := range []bool{true, o.oneIn(2), o.oneIn(2), true} {
+				_, err := o.pay(true)
+				require.NoError(t, err)
+				time.Sleep(checkTime)
+				for _, id := range o.IDs() {
+					o.stop(id, true)
+				}
+				if isFaulty {
+					fee++
+				}
+				o.next = editedLedger("a fee", func(l *ledger[stamp], b booking) { l.Booked[b.ID] -= fee })
+				o.edits++
+				for _, id := range o.IDs() {
+					o.start(id, true)
+				}
+				time.Sleep(checkTime)
+				for _, id := range o.IDs() {
+					require.Equal(t, isFaulty, o.isStopped(id), "exactly the faulty releases must stop: edit %d on server %d", o.edits, id)
+				}
+				o.check(client.CheckDismiss)
+				time.Sleep(checkTime)
+			}
+		})
+	}
+}
+
 func TestGoingBackFromAReleaseThatNeverServedLeavesNoReport(t *testing.T) {
 	withLedger(t, 1, faultyLedgers[0], func(t *testing.T, o *ledgerRollout) {
 		o.exposeAtOnce()
@@ -544,6 +576,17 @@ func TestAGroupWithoutAMajorityForOneStateRejectsCommandsUntilOneIsChosen(t *tes
 				require.ErrorIs(t, err, client.ErrRejected)
 				require.ErrorContains(t, err, "oarlock state replace ID --force")
 				o.restart(id, true, false)
+			}
+			if servers == 3 { // The two others are a majority, but their check cannot show that the split has ended.
+				for _, id := range o.IDs() {
+					o.stop(id, false)
+					time.Sleep(checkTime)
+					o.check(client.CheckNow)
+					_, err := o.pay(false)
+					require.ErrorIs(t, err, client.ErrRejected, "a check without server %d has ended the split", id)
+					o.start(id, false)
+				}
+				time.Sleep(checkTime)
 			}
 			o.check(client.CheckDismiss)
 			_, err := o.pay(false)

@@ -226,6 +226,52 @@ func TestTimerThatPanicsIsUndoneAndFiresAMinuteLater(t *testing.T) {
 	require.NoError(t, m.read(func(s *plant) { require.Equal(t, 1, s.Meters.Count) }))
 }
 
+// Several timers are due in each entry, and any of them may panic.
+func TestEachTimerDoesItsWorkOnceWhicheverTimersPanic(t *testing.T) {
+	type chores struct {
+		Alarms oarlock.Timers
+		Done   [8]int
+	}
+	r, panics := rand.New(rand.NewPCG(testcluster.Seed(t), 0)), map[string]bool{}
+	model := oarlock.ModelOf(&chores{}).OnTimer("Alarms", func(s *chores, _ oarlock.Entry, key string) {
+		s.Done[key[0]-'0']++
+		if panics[key] {
+			_ = key[len(key)]
+		}
+	})
+	var state *chores
+	model.Query = func(s *chores, _ []byte) ([]byte, error) {
+		state = s
+		return nil, nil
+	}
+	for range 20 {
+		var want [8]int
+		m := model.NewWith(func(s *chores) {
+			for i := range want {
+				s.Alarms.Set(oarlock.Entry{}, fmt.Sprint(i), time.Duration(1+r.IntN(5)))
+			}
+		})
+		for round := range 4 {
+			now := time.Duration(1+round) * time.Minute
+			for i := range want {
+				if panics[fmt.Sprint(i)] = r.IntN(2) == 0; !panics[fmt.Sprint(i)] {
+					want[i] = 1
+				}
+			}
+			m.(statemachine.Scheduled).Expire(uint64(2+round), int64(now))
+			_ = m.(apply.PanicSurvivor).TakePanic() // The server does so after each entry.
+			_, err := m.Query(nil)
+			require.NoError(t, err)
+			require.Equal(t, want, state.Done)
+			for i := range want {
+				due, isSet := state.Alarms.Due(fmt.Sprint(i))
+				require.Equal(t, want[i] == 0, isSet, "exactly the timers that have not done their work stay set")
+				require.True(t, !isSet || time.Duration(due) == now+time.Minute)
+			}
+		}
+	}
+}
+
 func TestModelIsAtomicByDefaultOnlyFromLevel3(t *testing.T) {
 	for level, want := range map[uint64]int{2: 1, 3: 0} {
 		m := newMachine[tally](defaultProgram)
