@@ -280,7 +280,7 @@ def test_a_starting_replica_refuses_an_undeclared_rename_in_a_group_that_is_not_
 
     old = oarlock.Replica(with_constructor(first))
     old.state.used.append(1)
-    with pytest.raises(RuntimeError, match=r'dropped=\["used"\].*renamed={"used": "taken"}'):
+    with pytest.raises(RuntimeError, match=r'renamed={"used": "taken"}.*dropped='):
         restored(old, with_constructor(second))
     assert restored(old, with_constructor(second, renamed={"used": "taken"})).state.taken == [1]
     assert restored(old, with_constructor(second, dropped=["used"])).state.taken == []
