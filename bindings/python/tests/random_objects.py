@@ -7,6 +7,7 @@ import datetime
 import io
 import linecache
 import random
+import re
 import sys
 import threading
 import types
@@ -205,4 +206,5 @@ def history(seed, kind=oarlock.Replica):
 def print_histories(seeds):
     for seed in seeds:
         for step, observed in enumerate(history(seed)):
-            print(seed, step, zlib.crc32(ascii(observed).encode()))
+            text = re.sub(r"docs/[\w/-]+\.md(#[\w-]+)?", "PAGE", ascii(observed))  # A problem names a page, and pages move.
+            print(seed, step, zlib.crc32(text.encode()))
