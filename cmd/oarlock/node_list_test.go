@@ -234,3 +234,26 @@ func TestServersThatListOnlyThemselvesAreAddedAndReplacedByCommands(t *testing.T
 	start(3)
 	awaitOutput(t, "settled", "member", "replace", c.address(1), "3")
 }
+
+func TestServerWritesItsFileOnceThatIsPossible(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	c := newListCluster(t, "shop", 1)
+	n := c.start(1)
+	c.awaitReady(1)
+	require.Zero(t, n.terminate())
+	obstacle := c.config(1) + ".tmp"
+	require.NoError(t, os.Remove(c.config(1)))
+	require.NoError(t, os.MkdirAll(filepath.Join(obstacle, "content"), 0o700))
+	c.start(1)
+	awaitOutput(t, "cannot update", "status", c.address(1))
+
+	require.NoError(t, os.RemoveAll(obstacle))
+	eventually(t, "the problem ends", func() error {
+		if status := oarlock(t, "status", c.address(1)); status.code != 0 || strings.Contains(status.stdout, "cannot update") {
+			return fmt.Errorf("%+v", status)
+		}
+		return nil
+	})
+	require.FileExists(t, c.config(1))
+}

@@ -165,13 +165,36 @@ func (n *Node) openStored(ctx context.Context) (*serverRun, error) {
 		return nil, err
 	}
 	if list := n.spec.List; list != nil {
-		err := n.spec.Self.Dir.SaveBackupSetting(list.BackupSetting)
+		s.recordStart(list)
+	}
+	return newServerRun(s.Server, s, s.Close), nil
+}
+
+// recordStart writes the files that describe a start from a list. A failure is only a problem, so that a server with a full
+// disk can still start. It tries again until there is space.
+func (s *Server) recordStart(list *List) {
+	const retryInterval = 5 * time.Second
+	record := func() (isDone bool) {
+		err := s.spec.Self.Dir.SaveBackupSetting(list.BackupSetting)
 		if list.Record != nil {
 			err = errors.Join(err, list.Record())
 		}
-		s.SetProblem("record", err) // Only report a failure, so that a server with a full disk can still start.
+		s.SetProblem("record", err)
+		return err == nil
 	}
-	return newServerRun(s.Server, s, s.Close), nil
+	if record() {
+		return
+	}
+	s.tasks.Go(func() {
+		for isDone := false; !isDone; {
+			select {
+			case <-s.Done():
+				return
+			case <-time.After(retryInterval):
+				isDone = record()
+			}
+		}
+	})
 }
 
 // Adopt returns a node for a server that is already running, such as a member of a cluster in memory. The node calls
