@@ -2,6 +2,7 @@ package engine
 
 import (
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/wire"
@@ -167,7 +168,7 @@ func (w *world) canAgree(o *groupOracle) bool {
 	members := w.fullMembers(o)
 	return w.allMembersHealthy(int(o.group-1)) && !slices.ContainsFunc(members, func(m raft.Member) bool {
 		p := w.hostOf(m).program
-		return p != w.hostOf(members[0]).program && p.highest == 0 && len(p.schema) == 0
+		return p != w.hostOf(members[0]).program && p.hasOwnHash()
 	})
 }
 
@@ -205,24 +206,56 @@ func (w *world) firstCommandDelay() time.Duration {
 // riseTimeout covers the leader's longest pause between two requests for a state check, which is a minute.
 const riseTimeout = time.Minute + convergenceTimeout
 
-// waitForRises waits until every group has its due level.
+// waitForRises waits until every group has its due level. The operator accepts a new hash function if the status advises that.
 func (w *world) waitForRises() {
 	began := w.now
-	w.waitFor(riseTimeout, checkRises, func() string {
-		for g, o := range w.oracle.groups {
-			if level := o.activeRules().Level; level < wire.LevelMax && level < w.dueLevel(o) {
-				var blockers []server.UpgradeBlocker
-				if r := w.leaderOf(g); r != nil {
-					blockers = r.core.Status().Upgrade.LevelBlockers
-				}
-				return sprintf("group %d stays at level %d, although level %d is due; it waits for %v", o.group, level, w.dueLevel(o), blockers)
+	for try := 1; w.failure == nil; try++ {
+		mustDismiss := false
+		w.waitFor(riseTimeout, checkRises, func() string {
+			missing, awaitsDismissal := w.missingRise()
+			if mustDismiss = awaitsDismissal && try < adminTriesMax; mustDismiss {
+				return ""
 			}
+			return missing
+		})
+		if !mustDismiss {
+			break
 		}
-		return ""
-	})
+		w.dismissEverywhere()
+	}
 	if w.now > began {
 		w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
 	}
+}
+
+// missingRise describes the first group that lacks its due level, or returns "". awaitsDismissal means that the cause is a
+// program that has changed its hash function, which the product cannot tell from a faulty one.
+func (w *world) missingRise() (text string, awaitsDismissal bool) {
+	for g, o := range w.oracle.groups {
+		level := o.activeRules().Level
+		if level >= wire.LevelMax || level >= w.dueLevel(o) {
+			continue
+		}
+		var blockers []server.UpgradeBlocker
+		if r := w.leaderOf(g); r != nil {
+			blockers = r.core.Status().Upgrade.LevelBlockers
+			namesHashFunction := func(b server.UpgradeBlocker) bool { return strings.Contains(b.Reason, "hash function has changed") }
+			awaitsDismissal = r.machine.program.hasOwnHash() && slices.ContainsFunc(blockers, namesHashFunction)
+		}
+		return sprintf("group %d stays at level %d, although level %d is due; it waits for %v", o.group, level, w.dueLevel(o), blockers), awaitsDismissal
+	}
+	return "", false
+}
+
+// dismissEverywhere does what `oarlock verify --dismiss` does, and lets the members report the outcome.
+func (w *world) dismissEverywhere() {
+	for g := range w.oracle.groups {
+		if leader := w.leaderOf(g); leader != nil {
+			w.traceBoth("DISMISS at server %v: group %d", leader.host, g+1)
+			_ = w.awaitRequest(leader, checkRises, func(done server.Completion) { leader.inputs.Check(server.CheckDismiss, done) }) // The caller tries again.
+		}
+	}
+	w.runUntil(w.now + leaderWaitTimeouts*w.plan.ElectionTimeoutMax)
 }
 
 // checkRiseWaitsForAgreement makes a follower of the first group differ, and ends the hold. The level must stay until that

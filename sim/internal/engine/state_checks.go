@@ -32,11 +32,14 @@ type defect struct {
 func (m *machine) StateHash() uint64 {
 	m.oracle.noteHash(m.run)
 	h := mixHash(m.hash(), m.flaw)
-	if m.program.highest == 0 && len(m.program.schema) == 0 {
+	if m.program.hasOwnHash() {
 		h += uint64(m.program.number)
 	}
 	return h
 }
+
+// hasOwnHash reports whether no other program has this one's hash function.
+func (p *program) hasOwnHash() bool { return p.highest == 0 && len(p.schema) == 0 }
 
 // Build implements statemachine.Built.
 func (m *machine) Build() uint64 { return uint64(m.program.number) + 1 }
