@@ -24,6 +24,7 @@ type shape struct {
 	startsAtLevel1          bool
 	onDisk                  bool // the key-value store keeps its keys on disk
 	pebbleLog, autoRepair   bool
+	withoutWitness          bool // for a scene that needs the application on every server
 	shortLog                bool // the servers take many snapshots, and keep little log
 	slowTiming, leaseReads  bool
 	earlyElections          bool // turns them on although the timing is slow

@@ -36,7 +36,7 @@ var (
 	oneListed = shape{servers: 1, groups: 1, way: fromList, faults: faults}
 	calmList  = shape{servers: 3, groups: 1, way: fromList, faultless: true}
 	oldTrio   = shape{servers: 3, groups: 1, way: fromFile, faults: faults}
-	diskTrio  = shape{servers: 3, groups: 1, way: fromFile, onDisk: true, shortLog: true, faults: faults}
+	diskTrio  = shape{servers: 3, groups: 1, way: fromFile, onDisk: true, shortLog: true, withoutWitness: true, faults: faults}
 )
 
 var scenes = []scene{

@@ -12,7 +12,9 @@ import (
 
 // This file has the moves of a cluster with a witness.
 
-func allowsWitness(s shape) bool { return s.groups == 1 && !hasShards(s) && s.way != asPod }
+func allowsWitness(s shape) bool {
+	return s.groups == 1 && !hasShards(s) && s.way != asPod && !s.withoutWitness
+}
 
 func (s *server) isWitness() bool { return s.id == s.cluster.witnessID }
 

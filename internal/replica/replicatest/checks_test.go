@@ -328,7 +328,8 @@ func TestStateChecksReportExactlyWhatWentWrong(t *testing.T) {
 			require.True(t, g.check(server.CheckNow).Agrees())
 			g.world.Run(2 * time.Second)
 			g.world.Sent = func(m *raft.Message) {
-				require.NotEqual(t, raft.MessageNotice, m.Type, "an idle group makes no checks")
+				const lineageTopic = 52 // A leader that is awake repeats that notice.
+				require.False(t, m.Type == raft.MessageNotice && m.Notice[0] != lineageTopic, "an idle group makes no checks: %v", m.Notice)
 			}
 			g.world.Run(3 * time.Second)
 		})

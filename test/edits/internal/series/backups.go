@@ -7,12 +7,10 @@ import (
 	"maps"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
-	"github.com/oarlock/oarlock/internal/store/vfsdir"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/memlog"
 	"github.com/oarlock/oarlock/raft"
@@ -57,9 +55,7 @@ func (v *plain) clone() plain { return plain{v.active, maps.Clone(v.cells)} }
 func (o *rollout) restoreElsewhere(file []byte, release int, want plain) {
 	id := persistentlog.Identity{Cluster: raft.ClusterID{2}, Server: 1, Store: raft.StoreID{1}}
 	log := memlog.New(id)
-	dir, err := vfsdir.New(vfs.NewMem(), "snapshots")
-	require.NoError(o.t, err)
-	snapshots, err := persistentlog.OpenFiles("", persistentlog.FilesOptions{FS: dir})
+	snapshots, err := persistentlog.OpenFiles(o.t.TempDir(), persistentlog.FilesOptions{})
 	require.NoError(o.t, err)
 	defer func() { require.NoError(o.t, snapshots.Close()) }()
 	from, err := backup.NewReader(bytes.NewReader(file))
