@@ -9,6 +9,8 @@ import (
 	"math"
 	"os"
 	"syscall"
+
+	"github.com/oarlock/oarlock/internal/system/forks"
 )
 
 // These come from linux/sock_diag.h and linux/inet_diag.h.
@@ -77,6 +79,7 @@ func exchange(request diagRequest) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+	defer forks.Postpone()() // A forked child would keep the socket.
 	// The kernel answers during the write, so the read need not wait.
 	fd, err := syscall.Socket(syscall.AF_NETLINK, syscall.SOCK_DGRAM|syscall.SOCK_CLOEXEC|syscall.SOCK_NONBLOCK, syscall.NETLINK_INET_DIAG)
 	if err != nil {

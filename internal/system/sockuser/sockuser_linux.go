@@ -3,6 +3,7 @@
 package sockuser
 
 import (
+	"context"
 	"errors"
 	"net"
 	"net/netip"
@@ -10,6 +11,8 @@ import (
 	"slices"
 	"sync"
 	"syscall"
+
+	"github.com/oarlock/oarlock/internal/system/forks"
 )
 
 // socket identifies one end of a connection.
@@ -75,12 +78,12 @@ func isShortage(err error) bool {
 
 // try returns an error unless a method finds this process's user behind a new connection.
 func try(m method, loopback netip.Addr) error {
-	listener, err := net.Listen("tcp", netip.AddrPortFrom(loopback, 0).String())
+	listener, err := forks.Listen(netip.AddrPortFrom(loopback, 0).String())
 	if err != nil {
 		return err
 	}
 	defer listener.Close() //nolint:errcheck // It has accepted nothing.
-	conn, err := net.Dial("tcp", listener.Addr().String())
+	conn, err := forks.Dial(context.Background(), listener.Addr().String())
 	if err != nil {
 		return err
 	}
