@@ -238,6 +238,9 @@ func (w *world) joinFromServer() {
 		args = append(args, "--client-address", s.address(),
 			"--server-certificate", files.Certificate, "--server-key", files.Key, "--server-authorities", files.Authorities)
 	}
+	if w.hostNames && !w.tls {
+		args = append(args, "--insecure")
+	}
 	w.must(args...)
 	settings, err := os.ReadFile(s.file) // As the command advises, add the address of the metrics, which later checks read.
 	w.own(err)
