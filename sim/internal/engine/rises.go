@@ -55,6 +55,9 @@ func (o *groupOracle) checkHigherLevel(r *replica, st *replicaState, was, next w
 	if !was.Finalized() {
 		alone.Schema = next.Schema // Level 1 begins with the first schema.
 	}
+	if alone.Initial == wire.InitialLogged { // The logged state describes only the level that it was taken at.
+		alone.Initial = wire.InitialAbsent
+	}
 	switch d := o.defect; {
 	case o.group != raft.DefaultGroup && next.Level > limit:
 		fail("group 1 does not have that level")
