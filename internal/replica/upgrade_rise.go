@@ -191,6 +191,15 @@ func (u *upgrades) readinessBlockers(programs []memberProgram) (blockers []wire.
 	return blockers
 }
 
+// LevelBlockers returns what this replica would answer to a request for the upgrade status. Its own status has that only for
+// the default group. Only the simulators need it.
+func (r *Replica) LevelBlockers() []wire.UpgradeBlocker {
+	if !r.upgrades.isCaughtUpLeader() {
+		return nil
+	}
+	return r.upgrades.riseBlockers()
+}
+
 // riseBlockers returns UpgradeStatus.LevelBlockers.
 func (u *upgrades) riseBlockers() []wire.UpgradeBlocker {
 	r := u.r

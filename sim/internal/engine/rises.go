@@ -241,7 +241,7 @@ func (w *world) missingRise() (text string, awaitsDismissal bool) {
 		}
 		var blockers []server.UpgradeBlocker
 		if r := w.leaderOf(g); r != nil {
-			blockers = r.core.Status().Upgrade.LevelBlockers
+			blockers = r.core.LevelBlockers()
 			namesHashFunction := func(b server.UpgradeBlocker) bool { return strings.Contains(b.Reason, "hash function has changed") }
 			awaitsDismissal = r.machine.program.hasOwnHash() && slices.ContainsFunc(blockers, namesHashFunction)
 		}
