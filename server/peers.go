@@ -61,10 +61,8 @@ var _ transport.GoneHandler = peerHandler{}
 // PeerGone implements transport.GoneHandler.
 func (s peerHandler) PeerGone(peer raft.ServerID, store raft.StoreID) {
 	for _, g := range s.sortedGroups() {
-		if g.replica.Options.ElectsEarly() {
-			g.inbox.AddGone(raft.Member{ID: peer, Store: store})
-			g.wake()
-		}
+		g.inbox.AddGone(raft.Member{ID: peer, Store: store})
+		g.wake()
 	}
 }
 

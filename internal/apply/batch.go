@@ -21,6 +21,7 @@ type Batch struct {
 	Blocks    []ChainedBlock // the entries of the range; if empty, Execute reads them from the log
 	Waiters   []Waiter       // sorted by index
 	Bootstrap *raft.Birth    // the group's bootstrap record, or nil if the server has none yet
+	Recording *Recording     // nil unless the outcomes are compared with another build's; a durable machine must have none
 
 	// ExecutedBytes is the size of the blocks that Execute has executed.
 	ExecutedBytes int64
@@ -40,7 +41,9 @@ const LogReadBytes = 1 << 20
 // Execute executes the blocks of a batch, or the next LogReadBytes of its entries from the log, and completes their
 // waiters. Call it until done is true; every waiter then has an outcome. After an error the replica must stop.
 func (a *Applier) Execute(batch *Batch) (done bool, err error) {
+	a.recording = batch.Recording
 	defer func() {
+		a.recording = nil
 		if err != nil {
 			done, err = true, a.explainNilMap(err)
 			a.failPending(StoppedError(err)) // Leave no command pending after Execute returns.

@@ -23,17 +23,20 @@ type Refuser interface {
 	MarksRefusals() (marks, undone bool)
 }
 
+// isRefusal reports whether a layer's result is a refusal, and whether that command was undone.
+func (a *Applier) isRefusal(result []byte) (isRefusal, undone bool) {
+	const arrayOfTwo, emptyText = 0x92, 0xa0
+	if len(result) < 2 || result[0] != arrayOfTwo || result[1] == emptyText || a.feed.refuser == nil {
+		return false, false
+	}
+	return a.feed.refuser.MarksRefusals()
+}
+
 // markIfRefused records an executed command for the feed, if its result is a refusal.
 func (a *Applier) markIfRefused(i raft.Index, result []byte) {
-	const arrayOfTwo, emptyText = 0x92, 0xa0
-	if len(result) < 2 || result[0] != arrayOfTwo || result[1] == emptyText {
-		return
-	}
+	isRefusal, undone := a.isRefusal(result)
 	// Release 0.10.0 marks nothing, and a feed must be the same on every server.
-	if a.feed.refuser == nil || !a.feed.marking || a.rules.Load().Level < wire.LevelReload {
-		return
-	}
-	if marks, undone := a.feed.refuser.MarksRefusals(); marks {
+	if isRefusal && a.feed.marking && a.rules.Load().Level >= wire.LevelReload {
 		a.feed.mu.Lock()
 		defer a.feed.mu.Unlock()
 		a.feed.coverage.refusals.add(refusal{i, undone})

@@ -83,9 +83,7 @@ func (a *Applier) refuseIfCacheIsFull(calls []pendingCommand, k int) bool {
 	}
 	a.markEarlierEntry(c.index)
 	a.pending = calls[k+1:]
-	if c.done != nil {
-		c.done.Complete(nil, cacheFullError(c.session.ID, cached, c.floor))
-	}
+	a.answer(refusalAnswer(c.index, c.done, cacheFullError(c.session.ID, cached, c.floor)))
 	return true
 }
 

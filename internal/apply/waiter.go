@@ -87,16 +87,42 @@ func (w *Waiter) completeAt(index raft.Index, result []byte, err error) {
 // belongs to a retry, and not to the entry that executed the command.
 type inexactIndexMarker interface{ MarkIndexInexact() }
 
-// completeRetry completes a retried command with its cached outcome and the index at which it was executed. If that
-// index is unknown, it passes the index of the retry, because a read at that index also sees the command.
-func (w *Waiter) completeRetry(retry raft.Index, kept *wire.Result) {
-	if !w.claim() {
+// Answer is what an executed entry gives the caller of its command.
+type Answer struct {
+	Entry   raft.Index
+	Waiter  *Waiter // nil if no caller waits on this server
+	Outcome Outcome // set only during a Recording
+
+	// executed is the entry that has executed the command, which precedes a retry. If that is unknown, it is zero, and the caller
+	// gets Entry, because a read at that index also sees the command.
+	executed raft.Index
+	result   []byte
+	err      error
+}
+
+// refusalAnswer returns the answer to an entry that no replica executes.
+func refusalAnswer(entry raft.Index, waiter *Waiter, why error) Answer {
+	return Answer{Entry: entry, Waiter: waiter, executed: entry, err: why}
+}
+
+// retryAnswer returns the answer to a retried command, from its cached outcome.
+func retryAnswer(retry raft.Index, waiter *Waiter, kept *wire.Result) Answer {
+	result, err := cachedOutcome(kept)
+	return Answer{Entry: retry, Waiter: waiter, executed: raft.Index(cmp.Or(kept.Index, kept.LocalIndex)), result: result, err: err}
+}
+
+// Size returns the length of the result.
+func (a *Answer) Size() int { return len(a.result) }
+
+// Send completes the call unless it is already complete.
+func (a *Answer) Send() {
+	if !a.Waiter.claim() {
 		return
 	}
-	executed := raft.Index(cmp.Or(kept.Index, kept.LocalIndex))
-	if marker, ok := w.Done.(inexactIndexMarker); ok && executed == 0 {
-		marker.MarkIndexInexact()
+	if a.executed == 0 {
+		if marker, ok := a.Waiter.Done.(inexactIndexMarker); ok {
+			marker.MarkIndexInexact()
+		}
 	}
-	result, err := cachedOutcome(kept)
-	CompleteAt(w.Done, cmp.Or(executed, retry), result, err)
+	CompleteAt(a.Waiter.Done, cmp.Or(a.executed, a.Entry), a.result, a.err)
 }

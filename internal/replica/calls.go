@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"sync/atomic"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -21,6 +22,14 @@ func (r *Replica) answer(done Completion, result []byte, err error) {
 	defer func() { r.fail(recovered) }()
 	defer panics.Recover(func() string { return "a Completion" }, &recovered)
 	done.Complete(result, err)
+}
+
+// sendAnswer is like answer, for an answer that was withheld.
+func (r *Replica) sendAnswer(answer *apply.Answer) {
+	var recovered error
+	defer func() { r.fail(recovered) }()
+	defer panics.Recover(func() string { return "a Completion" }, &recovered)
+	answer.Send()
 }
 
 // claimAnswer reports whether the caller is the first to claim a query, and must therefore complete it.

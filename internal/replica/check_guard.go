@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/replica/compare"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -14,7 +15,9 @@ import (
 // the evidence, and the quarantine refuses the requests.
 type releaseGuard struct {
 	basePart
-	writes writeHold
+	writes   writeHold
+	answers  answerHold
+	outcomes outcomeSender
 
 	hadDifference bool // the states differed without a release when this process started, and still do
 
@@ -39,6 +42,8 @@ type standing struct{ isUncompared, isStopped, doubtsPanic bool }
 func (g *releaseGuard) load(*raft.State) error {
 	r := g.r
 	g.writes = writeHold{r: r, hasRivals: true}
+	g.answers.r, g.outcomes.r = r, r
+	g.answers.assumePredecessor()
 	g.workedAt, g.announceAt, g.hadDifference = r.now, raft.Never, g.hasOldDifference()
 	g.update(r.now)
 	return nil
@@ -81,6 +86,7 @@ func (g *releaseGuard) turn(now time.Duration) {
 	g.hadDifference = g.hadDifference && g.hasOldDifference()
 	wasHeld := r.applier.Hold() != nil
 	g.update(now)
+	g.outcomes.turn()
 	if wasHeld && r.applier.Hold() == nil {
 		r.reads.dispatch()
 	}
@@ -98,10 +104,9 @@ func (g *releaseGuard) update(now time.Duration) {
 	if cause := g.cause(); cause != g.stopped {
 		g.setStopped(cause)
 	}
-	if isHolding := g.mustHold(now); isHolding != g.isHolding {
-		g.isHolding = isHolding
-		r.applier.HoldReplay(isHolding)
-	}
+	g.isHolding = g.mustHold(now)
+	g.answers.update(now)
+	r.applier.HoldReplay(g.isHolding || g.answers.isDisputed())
 	g.writes.update(now)
 	g.hasServed = g.hasServed || !g.isHolding && g.refusal == nil
 	if current := g.currentStanding(); current != g.standing {
@@ -175,17 +180,39 @@ func (c *stateChecks) usualDuration() time.Duration {
 }
 
 func (g *releaseGuard) deadline() time.Duration {
-	at := min(g.announceAt, g.writes.deadline())
+	at := min(g.announceAt, g.writes.deadline(), g.answers.deadline())
 	if g.isHolding && !g.r.replay.peers.isProven {
 		return min(at, g.holdsUntil())
 	}
 	return at
 }
 
+func (g *releaseGuard) hasOpenWork() bool { return g.answers.isPending() }
+
+func (g *releaseGuard) stop(why error) { g.answers.failAll(apply.UnknownError(why)) }
+
+// applyLimit lowers the end of the next apply job, so that its outcomes fit into a notice.
+func (g *releaseGuard) applyLimit(limit raft.Index) raft.Index {
+	if g.outcomes.isAsked() || g.answers.withholds() {
+		return min(limit, g.r.nextToApply+outcomesMax)
+	}
+	return limit
+}
+
+// newRecording returns what a batch must record for the comparison of answers, or nil.
+func (g *releaseGuard) newRecording(batch *apply.Batch) *apply.Recording {
+	withholds := len(batch.Waiters) > 0 && g.answers.withholds()
+	if !withholds && !g.outcomes.isAsked() {
+		return nil
+	}
+	return apply.NewRecording(batch.From, batch.To, withholds)
+}
+
 // conclude draws the conclusions from a check of the given full members, in which this replica has hashed its state.
 func (g *releaseGuard) conclude(check *wire.CheckRequest, own *wire.CheckReport, members raft.Membership) {
 	r := g.r
 	g.writes.conclude(check, own, members)
+	g.answers.conclude(check, own, members)
 	if compare.IsConfirmed(own, check.Reports, r.replay.record.Difference.Build) {
 		r.replay.trustSnapshot()
 	}

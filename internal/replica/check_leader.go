@@ -24,6 +24,8 @@ type checkLeader struct {
 	rounds   []*checkRound // the running and recent checks, oldest first
 	calls    []checkCall   // calls of Check whose check has not started yet
 
+	disputed, disputeIndex raft.Index // the latest entry whose answer waits for a check, and the index of the latest such check
+
 	dueAt        time.Duration // when the next automatic check starts; zero if nothing is unchecked
 	checkedIndex raft.Index    // the index of the latest check
 	hashedIndex  raft.Index    // the index of the latest check with state hashes
@@ -48,6 +50,7 @@ type checkRound struct {
 	call      *checkCall // the waiting Check call; nil for an automatic check, or once the call is answered
 	startedAt time.Duration
 	resendAt  time.Duration
+	isDispute bool // withheld answers wait for it
 }
 
 // checkPeer is another member's progress in one check.
@@ -117,7 +120,11 @@ func (l *checkLeader) lead(now time.Duration) {
 	for len(l.calls) > 0 && now >= l.calls[0].startAt {
 		call := l.calls[0]
 		l.calls = l.calls[1:]
-		l.startRound(now, &call, true)
+		l.startRound(now, &checkRound{call: &call}, true)
+	}
+	if l.disputed > l.disputeIndex {
+		l.disputeIndex = max(l.disputed, l.r.tail.Next-1)
+		l.startRound(now, &checkRound{isDispute: true}, true)
 	}
 	l.startDueRound(now)
 	for _, round := range l.rounds {
@@ -131,6 +138,9 @@ func (l *checkLeader) deadline() time.Duration {
 	r, at := l.r, raft.Never
 	if len(l.calls) > 0 {
 		at = l.calls[0].startAt
+	}
+	if l.disputed > l.disputeIndex && r.acceptsRequests() {
+		return r.now
 	}
 	if r.inspection.isLayer && l.isAlone() { // No heartbeats cause turns.
 		for _, due := range [...]time.Duration{l.dueAt, l.hashAt} {
@@ -191,16 +201,19 @@ func (l *checkLeader) startDueRound(now time.Duration) {
 	case now >= l.dueAt && now < r.checks.beginAt():
 		l.dueAt = r.checks.nextTime(r.checks.beginAt())
 	case now >= l.dueAt && len(r.hashes.running) == 0: // wait for running hashes, or new checks could evict one whose hash is slow
-		l.startRound(now, nil, hash)
+		l.startRound(now, new(checkRound), hash)
 	}
 }
 
-func (l *checkLeader) startRound(now time.Duration, call *checkCall, hash bool) {
+func (l *checkLeader) startRound(now time.Duration, round *checkRound, hash bool) {
 	r := l.r
 	l.sequence++
-	round := &checkRound{call: call, startedAt: now}
+	round.startedAt = now
 	round.request = wire.CheckRequest{ID: wire.CheckID{Term: r.term, Sequence: l.sequence}, Index: r.tail.Next - 1, Hash: hash}
-	if call != nil {
+	if round.isDispute {
+		round.request.Action = wire.CheckNow
+	}
+	if call := round.call; call != nil {
 		_, isUnread := call.done.(unreadResult)
 		round.request.Action, round.request.HashSnapshot = call.action, !isUnread && !l.isAlone()
 	}
@@ -244,6 +257,8 @@ func (l *checkLeader) handleReply(now time.Duration, from wire.CheckReplica, rep
 func (l *checkLeader) handleWanted(w *wire.CheckWanted) {
 	r := l.r
 	switch {
+	case w.Disputed != 0:
+		l.disputed = max(l.disputed, w.Disputed)
 	case w.Now:
 		if !l.hasOpenWork() { // The member asks again if the running check does not serve it.
 			l.queueCall(adminRequest{check: wire.CheckNow, done: unreadResult{}})
@@ -290,8 +305,17 @@ func (l *checkLeader) mustPublish(round *checkRound, age time.Duration) bool {
 		return false
 	}
 	allHaveReported := len(round.reports) > len(round.peers) // The leader reports too, but is not among the peers.
+	if round.isDispute && l.comparesBuilds(round) {
+		return true
+	}
 	// The wait is limited, so that a member that is down cannot keep the others from comparing their states.
 	return allHaveReported || age >= l.r.checks.publishDelay()
+}
+
+// comparesBuilds reports whether a check has the reports of this leader and of another build.
+func (l *checkLeader) comparesBuilds(round *checkRound) bool {
+	isOfOtherBuild := func(report wire.CheckReport) bool { return report.Build != l.r.checks.build }
+	return compare.ReportOf(round.reports, l.r.checks.self) != nil && slices.ContainsFunc(round.reports, isOfOtherBuild)
 }
 
 // sendRound sends a check's request and reports to the members that lack them. fresh means that reports were just published.

@@ -220,7 +220,8 @@ func (q *quarantine) updateRefusal() {
 // the result of its command from the next leader.
 func (q *quarantine) failCalls() {
 	q.r.admission.failAll(fmt.Errorf("%w: %w", wire.ErrNoLeader, q.refusal))
-	q.r.execution.failCalls(fmt.Errorf("%w: %w", wire.ErrUnknown, q.refusal))
+	q.r.execution.failCalls(apply.UnknownError(q.refusal))
+	q.r.guard.answers.failAll(apply.UnknownError(q.refusal))
 	q.r.reads.enterQuarantine()
 }
 

@@ -424,8 +424,9 @@ func (c *stateChecks) askForCheck(now time.Duration) {
 }
 
 // askForCheckNow asks the leader for a check that no time budget delays.
-func (c *stateChecks) askForCheckNow() {
-	wanted := &wire.CheckWanted{Now: true}
+func (c *stateChecks) askForCheckNow() { c.askLeader(&wire.CheckWanted{Now: true}) }
+
+func (c *stateChecks) askLeader(wanted *wire.CheckWanted) {
 	if c.r.role == raft.RoleLeader {
 		c.r.checkLeader.handleWanted(wanted)
 	} else {

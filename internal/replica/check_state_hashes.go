@@ -67,9 +67,9 @@ func (h *stateHashes) charge(now time.Duration, purpose hashPurpose, took time.D
 		took = min(took, 4*h.cost+10*time.Millisecond) // cap outliers, so that a process pause cannot suspend the checks for an hour
 	}
 	weight := int64(math.Ceil(math.Sqrt(float64(took))))
-	all := h.r.shared.hashWeight.Add(weight - h.weight)
+	h.r.shared.hashWeight.Add(weight - h.weight)
 	h.cost, h.weight = max(took, 1), weight
-	h.readyAt[purpose] = now + time.Duration(hashPauseFactors[purpose]*float64(weight)*float64(all))
+	h.readyAt[purpose] = now + h.pause(purpose)
 	if purpose == hashForCheck {
 		note := ""
 		if h.readyAt[purpose]-now > rareHashPause {
@@ -78,6 +78,11 @@ func (h *stateHashes) charge(now time.Duration, purpose hashPurpose, took time.D
 		}
 		h.r.checks.reportNote("rare hashes", note)
 	}
+}
+
+// pause returns the time between two hashes that keeps this group within its share of a budget.
+func (h *stateHashes) pause(purpose hashPurpose) time.Duration {
+	return time.Duration(hashPauseFactors[purpose] * float64(h.weight) * float64(h.r.shared.hashWeight.Load()))
 }
 
 // rareHashPause is the pause between the hashes of checks above which the status has a note.

@@ -178,9 +178,9 @@ func (g GroupOptions) Validate(isWitness bool) error {
 	return nil
 }
 
-// ElectsEarly applies the default of EarlyElections. Whoever has raised the election timeout wants a leader to outlast
+// electsEarly applies the default of EarlyElections. Whoever has raised the election timeout wants a leader to outlast
 // a short loss of its connections.
-func (g *GroupOptions) ElectsEarly() bool {
+func (g *GroupOptions) electsEarly() bool {
 	if g.EarlyElections != nil {
 		return *g.EarlyElections
 	}

@@ -94,6 +94,9 @@ func LazyKinds(j Job) uint32 {
 	switch j := j.(type) {
 	case *ApplyJob:
 		b := &j.batch
+		if b.Recording != nil { // Callers wait for the comparison of its outcomes.
+			return 0
+		}
 		hasNewsForReplica := j.err != nil || j.hasTimer || b.Superseded
 		answersEveryEntry := len(b.Waiters) == int(b.To-b.From)
 		if !hasNewsForReplica && answersEveryEntry && j.bytes <= smallBatchBytes {

@@ -35,6 +35,8 @@ const (
 	topicTrial          NoticeTopic = 51               // a trialNotice
 	topicLineage        NoticeTopic = 52               // a lineageNotice
 	topicOldCopy        NoticeTopic = 53               // no value; the sender takes the receiver's store for an old copy
+	topicOutcomeRequest NoticeTopic = 54               // an outcomeRequest
+	topicOutcomes       NoticeTopic = 55               // an apply.Outcomes
 )
 
 // replicaNotices has the handlers that run in a turn. They get the encoded value, and return an error if it is malformed.
@@ -49,6 +51,8 @@ var replicaNotices = map[NoticeTopic]func(r *Replica, m *raft.Message, body []by
 	topicSuccessor:      func(r *Replica, m *raft.Message, b []byte) error { return r.successor.receive(r.now, m, b) },
 	topicTrial:          func(r *Replica, m *raft.Message, b []byte) error { return r.trials.receive(r.now, m, b) },
 	topicLineage:        func(r *Replica, m *raft.Message, b []byte) error { return r.lineage.receive(m, b) },
+	topicOutcomeRequest: func(r *Replica, m *raft.Message, b []byte) error { return r.guard.outcomes.receive(m, b) },
+	topicOutcomes:       func(r *Replica, m *raft.Message, b []byte) error { return r.guard.answers.receive(m, b) },
 	topicOldCopy:        func(r *Replica, m *raft.Message, _ []byte) error { r.node.Suspected(m); return nil },
 	topicCommitRequest: func(r *Replica, m *raft.Message, _ []byte) error {
 		r.commitNotices.receiveRequest(r.now, m)

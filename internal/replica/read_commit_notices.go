@@ -55,7 +55,7 @@ func (c *commitNotices) request(now time.Duration) {
 	if r.leader == 0 || !hasUncommitted {
 		return
 	}
-	callerWaits := r.wantsCommits() || r.reads.waitsAboveCommit()
+	callerWaits := r.wantsCommits() || r.reads.waitsAboveCommit() || r.guard.outcomes.isAsked()
 	if !callerWaits {
 		return
 	}
@@ -98,7 +98,8 @@ func (c *commitNotices) turn(now time.Duration) {
 				l.told = max(l.told, m.Commit)
 			}
 		}
-		if l.told < r.commit && now >= l.nextAt {
+		isDue := now >= l.nextAt || r.guard.answers.awaits(l.member) // The gap would delay every write.
+		if l.told < r.commit && isDue {
 			l.told, l.nextAt = r.commit, now+commitNoticeGap
 			// Sending the current term is safe even if the entry is from an earlier term: the notice then matches no entry, and
 			// the follower ignores it.

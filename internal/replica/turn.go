@@ -124,7 +124,10 @@ func (r *Replica) reportPeerUpdates(now time.Duration, in *Inputs) {
 		r.node.Unreachable(now, peer.ID, peer.Store)
 	}
 	for _, peer := range in.Gone {
-		r.node.PeerGone(now, peer.ID, peer.Store)
+		if r.group.electsEarly() {
+			r.node.PeerGone(now, peer.ID, peer.Store)
+		}
+		r.guard.answers.noteGone(peer)
 	}
 	for i := range in.Fetched {
 		f := &in.Fetched[i]

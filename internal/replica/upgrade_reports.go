@@ -37,6 +37,8 @@ type programReport struct {
 	Stopped    bool `msgpack:"stopped,omitempty"`
 	// DoubtsPanic is true while the replay has undone an entry that the previous build may have completed.
 	DoubtsPanic bool `msgpack:"doubts_panic,omitempty"`
+	// Build is set if the member answers an outcomeRequest.
+	Build uint64 `msgpack:"build,omitempty"`
 	// Readiness tells whether the group may rise to the next level. It changes during a process run. 0.10.0 omits it.
 	Readiness *readinessReport `msgpack:"readiness,omitempty"`
 	// HoldsLevelZero is true if this replica has stored a levelZeroHold.
@@ -103,6 +105,9 @@ func (u *upgrades) currentReport() (report *programReport, known bool) {
 	current.Readiness, current.HoldsLevelZero = u.reportReadiness(), u.levelZero.held && !r.applier.Rules().Finalized()
 	standing := r.guard.currentStanding()
 	current.Uncompared, current.Stopped, current.DoubtsPanic = standing.isUncompared, standing.isStopped, standing.doubtsPanic
+	if r.guard.outcomes.isPossible() {
+		current.Build = r.checks.build
+	}
 	if r.applier.Program().HasTables {
 		// The replay checks begin only after the restore, so until then their silence proves nothing.
 		current.Doubted = !r.restored || r.replay.doubtsProgram()
@@ -245,6 +250,7 @@ func (u *upgrades) receiveReport(now time.Duration, m *raft.Message, body []byte
 		report.strictSchema = wire.StrictSchema(report.Schema, report.Conditional)
 	}
 	p.report, p.reportAt, u.changed = report, now, true
+	u.r.guard.answers.noteBuild(SenderOf(m), report.Build)
 	u.shareLevelZeroHold(SenderOf(m), report)
 	if report.Initial {
 		p.initial = report

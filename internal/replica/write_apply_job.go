@@ -117,7 +117,7 @@ func (e *execution) dispatchCommitted() {
 		if behind = len(e.jobs) > 0 && e.unappliedFull(e.nextApplyBytes()); behind {
 			break
 		}
-		e.startJob(r.replay.applyLimit(r.checks.applyLimit(limit)))
+		e.startJob(r.guard.applyLimit(r.replay.applyLimit(r.checks.applyLimit(limit))))
 		r.replay.dispatch()
 		r.checks.dispatch(r.now)
 	}
@@ -149,6 +149,7 @@ func (e *execution) startJob(limit raft.Index) {
 		}
 	}
 	j.batch.Waiters = r.inflight.takeBefore(j.batch.Waiters, j.batch.To)
+	j.batch.Recording = r.guard.newRecording(&j.batch)
 	j.queuedAt, j.awaited = r.now, r.now < r.batching.holdUntil
 	r.nextToApply = j.batch.To
 	e.jobs = append(e.jobs, j)
@@ -197,6 +198,10 @@ func (e *execution) finishJob(now time.Duration, j *ApplyJob) {
 	r := e.r
 	e.jobs = slices.Delete(e.jobs, 0, 1)
 	r.addUnappliedBytes(-j.bytes)
+	recording := j.batch.Recording
+	if recording != nil && !r.stopReported {
+		r.guard.answers.add(now, recording.Withheld)
+	}
 	if r.stopErr != nil {
 		return
 	}
@@ -223,8 +228,12 @@ func (e *execution) finishJob(now time.Duration, j *ApplyJob) {
 		r.hashes.noteExecuted(j.elapsed - j.sharedTime)
 		r.batching.applyTime.add(float64(j.elapsed))
 		r.node.Applied(now, r.applied, j.nextTimer, j.hasTimer)
+		if recording != nil {
+			r.guard.outcomes.send(recording.Outcomes)
+		}
 	}
-	if len(e.freeJobs) < 4 {
+	// A withheld answer refers to the job's waiters.
+	if len(e.freeJobs) < 4 && recording == nil {
 		clear(j.batch.Blocks)
 		clear(j.batch.Waiters)
 		e.freeJobs = append(e.freeJobs, j)
@@ -234,11 +243,21 @@ func (e *execution) finishJob(now time.Duration, j *ApplyJob) {
 // failCalls fails all calls that wait for the result of an entry, including those in the apply queue.
 func (e *execution) failCalls(why error) {
 	for _, j := range e.jobs {
-		for i := range j.batch.Waiters {
-			e.r.answer(&j.batch.Waiters[i], nil, why)
-		}
+		j.failCalls(e.r, why)
 	}
 	e.r.inflight.failAll(why)
+}
+
+// failCalls fails the calls that the job has not completed. The job may be running.
+func (j *ApplyJob) failCalls(r *Replica, why error) {
+	for i := range j.batch.Waiters {
+		r.answer(&j.batch.Waiters[i], nil, why)
+	}
+}
+
+// withholdsAnswers reports whether the job leaves its callers to the replica.
+func (j *ApplyJob) withholdsAnswers() bool {
+	return j.batch.Recording != nil && j.batch.Recording.Withholds
 }
 
 func (e *execution) releaseMemory() {

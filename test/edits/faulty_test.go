@@ -217,7 +217,7 @@ func (o *ledgerRollout) exposeInRollout() {
 		require.False(o.t, o.serves(id) && hasEvidence, "server %d serves, although another has stopped with its program", id)
 		mustExpose := i == len(ids)-2 || o.oneIn(2)
 		if !slices.ContainsFunc(ids, o.isStopped) && mustExpose {
-			_, _ = o.pay(true) // Nothing can know yet that this result is wrong.
+			o.mustPay(true)
 			o.disturbBeforeCheck(id)
 			time.Sleep(checkTime)
 			require.True(o.t, o.isStopped(id), "server %d has not noticed its difference", id)
@@ -474,8 +474,8 @@ func TestAQuickRolloutWithCleanStopsEndsAtTheServerAfterTheFirstDifference(t *te
 		time.Sleep(time.Second)
 		o.restart(1, false, true)
 		o.awaitComparison(1)
-		_, err := o.pay(true)
-		require.NoError(t, err)
+		require.NoError(t, o.Client().TransferLeadership(o.limited(), 3))
+		o.mustPay(true)
 		require.NoError(t, o.Settle(t.Context()))
 		o.restart(2, false, true) // Its snapshot leaves it nothing to replay.
 		o.awaitComparison(2)
@@ -495,7 +495,9 @@ func (o *ledgerRollout) exposeBeforeLastRestart() {
 		o.awaitComparison(id)
 	}
 	time.Sleep(checkTime)
-	_, _ = o.pay(true) // Nothing can know yet that this result is wrong.
+	// A leader with the new program would notice the difference at once.
+	require.NoError(o.t, o.Client().TransferLeadership(o.limited(), last))
+	o.mustPay(true)
 	require.NoError(o.t, o.Settle(o.t.Context()))
 	o.stop(last, false)
 	if o.oneIn(2) { // A check without the last server finds no difference.

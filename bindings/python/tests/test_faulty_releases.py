@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 import pytest
-from conftest import TIMEOUT, wait_until
+from conftest import STABLE_LEADER, TIMEOUT, wait_until
 
 import oarlock
 from oarlock.testing import Cluster
@@ -97,6 +97,46 @@ def test_a_release_stops_at_the_first_command_that_the_previous_program_executes
         crash_into(cluster, 1, Bank)
         wait_until(lambda: cluster.client().verify(TIMEOUT).agrees)
         assert cluster.machine(1).state.cents == 297
+
+
+@oarlock.replicated(application="bank")
+@dataclass
+class Account(Bank):
+    @oarlock.command
+    def withdraw(self, cents: int) -> None:
+        if cents > self.cents:
+            raise ValueError("the balance is too low")
+        self.cents -= cents
+
+
+@oarlock.replicated(application="bank")
+@dataclass
+class Overdraft(Account):
+    @oarlock.command
+    def withdraw(self, cents: int) -> None:
+        self.cents -= cents
+
+
+def test_a_new_leader_acknowledges_no_command_that_the_previous_program_refuses() -> None:
+    config = oarlock.Config()
+    for key, value in STABLE_LEADER.items():  # A server that is two election timeouts behind confirms nothing.
+        config[key] = value
+    with (
+        Cluster(lambda: oarlock.Replica(Account), config=config) as cluster,
+        oarlock.connect(Account, cluster.client(), timeout=TIMEOUT) as account,
+    ):
+        account.deposit(101)
+        assert cluster.client().verify(TIMEOUT).agrees
+        crash_into(cluster, 1, Overdraft)
+        wait_until(lambda: cluster.client().verify(TIMEOUT).agrees and not checks(cluster, 1).get("replay_pending"))
+        cluster.client().transfer_leadership(1, TIMEOUT)
+        account.withdraw(30)
+        with pytest.raises(ValueError, match="too low"):
+            account.withdraw(500)
+        require_stopped(cluster, 1)
+        crash_into(cluster, 1, Account)
+        wait_until(lambda: cluster.client().verify(TIMEOUT).agrees)
+        assert account.balance() == 70
 
 
 def test_a_group_without_a_majority_for_one_state_rejects_commands() -> None:

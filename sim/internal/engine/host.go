@@ -265,7 +265,7 @@ func (h *host) openReplicas() error {
 		r.machine.run = h.run
 		o := core.GroupOptions{
 			ID: group, StateMachine: r.machine, Founders: h.initialMembers(), Limits: p.Limits, ElectionTimeoutMin: p.ElectionTimeoutMin,
-			ElectionTimeoutMax: p.ElectionTimeoutMax, HeartbeatInterval: p.HeartbeatInterval,
+			ElectionTimeoutMax: p.ElectionTimeoutMax, HeartbeatInterval: p.HeartbeatInterval, EarlyElections: new(true),
 			JoinTimeout: p.JoinTimeout, Priority: p.priority(h.number), ClockDriftPPM: p.ClockDriftPPM,
 			SnapshotReplayTime: p.SnapshotReplayTime, SnapshotLogBytes: p.SnapshotLogBytes, SnapshotKeepBytes: p.SnapshotKeepBytes,
 			InternalKeepsLevel: h.program.keepsLevel, CheckInterval: p.checkInterval(),
