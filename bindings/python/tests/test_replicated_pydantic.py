@@ -18,6 +18,7 @@ from one_replica import OneReplica, generated_values, holder, snapshot_of, start
 from pydantic import BaseModel, Field, PrivateAttr
 
 import oarlock
+from oarlock._classes._lint import _sent_values
 from oarlock._values._schema import ProgramMismatch
 
 T = TypeVar("T")
@@ -326,3 +327,16 @@ def test_a_parsed_time_prints_alike_after_a_restore_from_level_3(text, rules):
     client.restart()
     assert client.replica.state.value == value
     assert (repr(client.replica.state.value) == repr(value)) == (rules == "level 3")
+
+
+class Parcel(BaseModel):
+    weights: list[int]
+
+
+def test_an_ordinary_model_is_sent_without_a_search_for_lost_data(monkeypatch):
+    searched = []
+    monkeypatch.setattr(_sent_values, "_require_whole", lambda *arguments: searched.append(arguments))
+    parcel = Parcel(weights=[1])
+    with OneReplica(holder(Optional[Parcel], None), "level 3").connect() as held:
+        assert held.put(parcel) == parcel
+    assert searched == []

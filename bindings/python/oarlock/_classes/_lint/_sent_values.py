@@ -40,6 +40,7 @@ COMMAND_BYTES_MAX = 1 << 30  # No setting allows a larger command. A caller does
 _MUTABLE = (list, dict, set, collections.deque)
 _PURE_NAMES = frozenset(("collections", "deque", "defaultdict", "Counter", "list", "dict", "int", "float", "str"))
 _PLAIN = (list, tuple, dict)
+_PLAIN_OR_NONE = frozenset((*_PLAIN, set, type(None)))  # Every pydantic model has a set: that of its given fields.
 
 _Test = Callable[[Any], bool]
 _Item = tuple[Type, Any, Optional[Callable[[], Any]]]  # A declared type, a value, and the default of its field.
@@ -223,8 +224,7 @@ def _object_test(t: Type, inner: list[tuple[str, _Test]]) -> _Test:
 
 
 def _is_plain_container(value: Any) -> bool:
-    cls = type(value)
-    return cls is list or cls is dict or cls is tuple or value is None
+    return type(value) in _PLAIN_OR_NONE
 
 
 def _is_plain(value: Any) -> bool:
