@@ -116,22 +116,33 @@ type hallRollout struct {
 	answers map[int]bool // whether the ticket was sold
 }
 
-// startHall gives all servers but one the next release, and lets one of them lead.
+func newHall(isNew bool, next hallRelease) statemachine.StateMachine {
+	m, number := firstHall.New(), 1
+	if isNew {
+		m, number = next.new(), 2
+	}
+	return markingBuild{buildOf(m, number, 0).(build), m.(apply.Refuser)}
+}
+
 func startHall(t *testing.T, random *rand.Rand, next hallRelease) *hallRollout {
 	t.Log("the release:", next.name)
 	o := &hallRollout{ledgerRollout: &ledgerRollout{t: t, random: random, isNew: map[raft.ServerID]bool{}}, answers: map[int]bool{}}
 	o.Cluster = servertest.Start(t, servertest.Options{
-		Seed: random.Uint64(),
-		Machine: func(id raft.ServerID) statemachine.StateMachine {
-			m, number := firstHall.New(), 1
-			if o.isNew[id] {
-				m, number = next.new(), 2
-			}
-			return markingBuild{buildOf(m, number, 0).(build), m.(apply.Refuser)}
+		Seed:    random.Uint64(),
+		Machine: func(id raft.ServerID) statemachine.StateMachine { return newHall(o.isNew[id], next) },
+		Kinds: func(id raft.ServerID) map[string]statemachine.Kind {
+			isNew := o.isNew[id]
+			newShard := func(statemachine.GroupInfo) (statemachine.StateMachine, error) { return newHall(isNew, next), nil }
+			return map[string]statemachine.Kind{"hall": {New: newShard}}
 		},
 	})
 	time.Sleep(checkTime)
 	require.NoError(t, o.buy(t.Context(), ticket{}))
+	return o
+}
+
+// rollOut gives all servers but one the next release, and lets one of them lead.
+func (o *hallRollout) rollOut() *hallRollout {
 	time.Sleep(checkTime)
 	ids := o.shuffled()
 	o.old = ids[0]
@@ -140,7 +151,7 @@ func startHall(t *testing.T, random *rand.Rand, next hallRelease) *hallRollout {
 		o.awaitComparison(id)
 	}
 	time.Sleep(time.Second)
-	require.NoError(t, o.Client().TransferLeadership(o.limited(), ids[1]))
+	require.NoError(o.t, o.Client().Group(raft.DefaultGroup).TransferLeadership(o.limited(), ids[1]))
 	return o
 }
 
@@ -225,7 +236,7 @@ func runHalls(t *testing.T, seed uint64, releases []hallRelease, run func(*testi
 	for i := range *ledgerRollouts {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
-				o := startHall(t, rand.New(rand.NewPCG(seed, uint64(i))), releases[i%len(releases)])
+				o := startHall(t, rand.New(rand.NewPCG(seed, uint64(i))), releases[i%len(releases)]).rollOut()
 				run(t, o)
 				o.requireTrueAnswers()
 			})
@@ -253,7 +264,7 @@ func TestComparingAnswersFailsNoCallOfACorrectRelease(t *testing.T) {
 
 func withHall(t *testing.T, next hallRelease, test func(*testing.T, *hallRollout)) {
 	t.Helper()
-	bubble.Test(t, func(t *testing.T) { test(t, startHall(t, rand.New(rand.NewPCG(1, 1)), next)) })
+	bubble.Test(t, func(t *testing.T) { test(t, startHall(t, rand.New(rand.NewPCG(1, 1)), next).rollOut()) })
 }
 
 // virtualTimeOfSales returns how long some tickets take, one after the other.
@@ -321,6 +332,28 @@ func TestAFormerLeaderStillAnswersItsCallersWithoutASession(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestTheLeadersOfQuietShardsCompareTheirAnswersToo(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		o := startHall(t, rand.New(rand.NewPCG(1, 1)), faultyHalls[0])
+		set, err := o.Client().CreateShards(o.limited(), "halls", client.ShardOptions{Kind: "hall", Count: 6})
+		require.NoError(t, err)
+		var shards []*client.Client
+		for key := 0; len(shards) < 6; key++ {
+			if shard := set.For(fmt.Sprint(key)); !slices.Contains(shards, shard) {
+				shards = append(shards, shard)
+				_, err := firstHall.Propose(o.limited(), shard, ticket{ID: 1})
+				require.NoError(t, err)
+			}
+		}
+		o.rollOut()
+		time.Sleep(time.Minute)
+		for _, shard := range shards {
+			_, err := firstHall.Propose(o.limited(), shard, ticket{ID: 2, IsSpecial: true})
+			require.ErrorContains(t, err, errSeatTaken.Error())
+		}
+	})
 }
 
 type sessionless struct{ server *server.Server }
