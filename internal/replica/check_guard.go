@@ -39,10 +39,12 @@ type stopCause struct {
 // standing is what the leader must know of a member before it activates anything.
 type standing struct{ isUncompared, isStopped, doubtsPanic bool }
 
+// attach precedes the loading of a stored quarantine, which fails the withheld answers.
+func (g *releaseGuard) attach(r *Replica) { g.r, g.answers.r, g.outcomes.r = r, r, r }
+
 func (g *releaseGuard) load(*raft.State) error {
 	r := g.r
 	g.writes = writeHold{r: r, hasRivals: true}
-	g.answers.r, g.outcomes.r = r, r
 	g.answers.assumePredecessor()
 	g.workedAt, g.announceAt, g.hadDifference = r.now, raft.Never, g.hasOldDifference()
 	g.update(r.now)

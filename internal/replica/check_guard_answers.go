@@ -128,6 +128,9 @@ func (h *answerHold) isPending() bool {
 	return len(h.answers) > 0 || slices.ContainsFunc(h.r.execution.jobs, (*ApplyJob).withholdsAnswers)
 }
 
+// WithheldAnswers returns the number of executed commands whose callers still wait. Only the simulators need it.
+func (r *Replica) WithheldAnswers() int { return len(r.guard.answers.answers) }
+
 func (h *answerHold) isFull() bool { return h.bytes > h.r.bounds.unapplied.Max }
 
 // add takes over the answers of a finished apply job.

@@ -14,7 +14,7 @@ import (
 // To add a part, embed basePart in a new type, write the methods that it needs, and add new(yourType) to listParts.
 // Periodic work needs turn and deadline. The methods are never called concurrently.
 type part interface {
-	// attach is provided by basePart.
+	// attach gives the part its replica. basePart provides it.
 	attach(r *Replica)
 	// load prepares the part before the first turn, and may read records. An error keeps the group from opening.
 	load(stored *raft.State) error

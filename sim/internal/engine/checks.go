@@ -359,13 +359,13 @@ func queuesBounded(r *replica, st *replicaState) error {
 
 // waitersReleased checks that a replica that is not leader has no callers waiting for uncommitted entries, because
 // those entries may never commit. Callers whose entries are covered by an installed snapshot may keep waiting until the
-// state machine has finished its current work.
+// state machine has finished its current work, and those of executed entries until another build has confirmed their answers.
 func waitersReleased(r *replica, st *replicaState) error {
 	committed := int(st.commit - st.applied)
 	if at := raft.Index(r.machine.index); st.snapshot > at {
 		committed = int(st.commit - at)
 	}
-	if st.role != raft.RoleLeader && r.pendingWrites > committed {
+	if st.role != raft.RoleLeader && r.pendingWrites > committed+r.core.WithheldAnswers() {
 		return fmt.Errorf("the server is not leader, but %d callers are still waiting for log entries, while only "+
 			"%d entries are committed and not yet applied", r.pendingWrites, committed)
 	}
