@@ -55,7 +55,8 @@ func (o *groupOracle) checkHigherLevel(r *replica, st *replicaState, was, next w
 	if !was.Finalized() {
 		alone.Schema = next.Schema // Level 1 begins with the first schema.
 	}
-	if alone.Initial == wire.InitialLogged { // The logged state describes only the level that it was taken at.
+	// The entry repeats the leader's stage, which a rollback or a change of the rules may have ended since the previous entry.
+	if alone.Initial == wire.InitialLogged && next.Initial == wire.InitialAbsent {
 		alone.Initial = wire.InitialAbsent
 	}
 	switch d := o.defect; {
