@@ -436,6 +436,7 @@ func TestGoingBackIsNotRefusedByTheHashesOfTheLaterProgram(t *testing.T) {
 		time.Sleep(checkTime)
 		o.restart(1, true, false)
 		o.requireAllServe()
+		o.awaitComparison(1) // Going back holds no reads.
 		require.Contains(t, o.problems(), "a program that ran on this server")
 	})
 }
