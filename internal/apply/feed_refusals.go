@@ -26,7 +26,8 @@ type Refuser interface {
 // isRefusal reports whether a layer's result is a refusal, and whether that command was undone.
 func (a *Applier) isRefusal(result []byte) (isRefusal, undone bool) {
 	const arrayOfTwo, emptyText = 0x92, 0xa0
-	if len(result) < 2 || result[0] != arrayOfTwo || result[1] == emptyText || a.feed.refuser == nil {
+	beginsWithReason := len(result) >= 2 && result[0] == arrayOfTwo && result[1] != emptyText
+	if !beginsWithReason || a.feed.refuser == nil {
 		return false, false
 	}
 	return a.feed.refuser.MarksRefusals()

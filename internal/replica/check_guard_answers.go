@@ -47,7 +47,7 @@ type previousPeer struct {
 	targetUntil time.Duration
 }
 
-// An answerDispute is the wait for the state check that follows an answer which no peer has confirmed. It is zero if there is none.
+// An answerDispute is the wait for a state check after an unconfirmed answer. It is zero while no answer waits for a check.
 type answerDispute struct {
 	entry raft.Index
 	kind  disputeKind
@@ -220,8 +220,9 @@ func (h *answerHold) ask(now time.Duration) {
 	}
 	for i := range h.peers {
 		p := &h.peers[i]
-		repeats := isDue && (isWaiting || leads && p.isBehind)
-		if repeats || leads && p.askedTerm != r.term {
+		isUnasked, mayHaveCaughtUp := leads && p.askedTerm != r.term, leads && p.isBehind
+		repeats := isDue && (isWaiting || mayHaveCaughtUp)
+		if isUnasked || repeats {
 			p.askedTerm = h.ledTerm
 			r.sendNotice(p.member, topicOutcomeRequest, outcomeRequest{Build: r.replay.predecessor(), Term: h.ledTerm})
 		}
@@ -260,13 +261,16 @@ func (h *answerHold) judge(now time.Duration, answer *withheldAnswer) (maySend b
 	if answer.Entry <= h.passed || !h.r.guard.acceptsProof() {
 		return true
 	}
-	kind := disputeResult
-	switch theirs := h.reportedOutcome(answer.Entry); {
+	var kind disputeKind
+	theirs := h.reportedOutcome(answer.Entry)
+	isReported, oneHasRefused := theirs != apply.OutcomeUnknown, theirs == apply.OutcomeRefused || answer.Outcome == apply.OutcomeRefused
+	switch {
 	case theirs == answer.Outcome:
 		return true
-	case theirs == apply.OutcomeRefused, theirs != apply.OutcomeUnknown && answer.Outcome == apply.OutcomeRefused:
+	case isReported && oneHasRefused:
 		kind = disputeRefusal
-	case theirs != apply.OutcomeUnknown:
+	case isReported:
+		kind = disputeResult
 	case h.waitsForPeer(now, answer):
 		return false
 	case !h.awaitsAnyPeer():
