@@ -51,9 +51,6 @@ func (p *Plan) chooseEnvironment(r *rand.Rand, scaleOf func(*environment) int) {
 	e.scale = 16
 	p.environment, p.InflightMessagesMax = e, 256
 	p.stretch(1 + min(2, e.stepTime()/p.ElectionTimeoutMax))
-	if e.uniform { // With equal delays, more clients than sessions can evict each other in turn (design/clients.md#local-path).
-		p.Limits.SessionsMax = max(p.Limits.SessionsMax, uint32(len(p.Clients)))
-	}
 	if e.bytesPerSecond > 0 { // A session's first command may wait behind all uncommitted entries.
 		queued := time.Duration(p.UncommittedBytesMax*e.scale) * time.Second / time.Duration(e.bytesPerSecond)
 		p.Limits.SessionExpiryNanos = max(p.Limits.SessionExpiryNanos, int64(min(2*queued, 30*time.Second)))
