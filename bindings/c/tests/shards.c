@@ -19,7 +19,7 @@ static struct host {
     pthread_t workers[WORKERS];
     struct tally first, *shards[SHARDS];
     int created, destroyed, dropped, kind_destroyed;
-    struct gate releases; /* in pull mode, SNAPSHOT_RELEASE items of shards pass it */
+    struct gate releases; /* in pull mode, SNAPSHOT_RELEASE items of shard 0 pass it */
 } hosts[SERVERS];
 
 enum { WORKS, FAILS, FORGETS, FAILS_LATE };
@@ -43,6 +43,7 @@ static oar_status query(void *user_data, const void *request, size_t len, oar_bu
 static oar_status prepare(void *user_data, void **snapshot) {
     struct tally *t = user_data;
     ADD(t->captures);
+    PUT(t->captured, t->sum);
     *snapshot = (void *)t->sum;
     return OAR_OK;
 }
@@ -136,12 +137,12 @@ static oar_status perform(struct tally *t, const oar_work *w, long *sum, const v
     switch (w->kind) {
     case OAR_WORK_APPLY: return *data = lengths, *len = w->entry_count * sizeof lengths[0], apply(t, w->entries, w->entry_count, NULL);
     case OAR_WORK_QUERY: return *sum = t->sum, *data = sum, *len = sizeof *sum, w->data_len > 0 ? OAR_ERR_NOT_YET : OAR_OK;
-    case OAR_WORK_SNAPSHOT_PREPARE: return t->captured = t->sum, prepare(t, &snapshot);
-    case OAR_WORK_SNAPSHOT_WRITE: return write_snapshot(t, (void *)t->captured, w->writer);
+    case OAR_WORK_SNAPSHOT_PREPARE: return prepare(t, &snapshot);
+    case OAR_WORK_SNAPSHOT_WRITE: return write_snapshot(t, (void *)GET(t->captured), w->writer);
     case OAR_WORK_RESTORE: return restore(t, w->reader);
     default:
         CHECK(w->kind == OAR_WORK_SNAPSHOT_RELEASE);
-        if (t != &t->host->first) gate_pass(&t->host->releases);
+        if (t != &t->host->first && t->number == 0) gate_pass(&t->host->releases);
         return release(t, NULL), OAR_OK;
     }
 }
@@ -387,13 +388,13 @@ static void destroy_waits_for_a_release_on_another_thread(void) {
     oar_client *client;
     OK(oar_client_open(config, NULL, &client));
     oar_shards *votes = create_votes(client);
-    for (uint32_t i = 0; i < SHARDS; i++) {
-        OK(oar_client_propose(shard(votes, i), NULL, "", 0, WAIT_MAX, NULL, NULL));
-        EVENTUALLY(GET(h->shards[i]->captures) == 0);
-    }
+    OK(oar_client_propose(shard(votes, 0), NULL, "", 0, WAIT_MAX, NULL, NULL));
+    /* The server examines a snapshot after the first command. Its release must not occupy a worker at the gate. */
+    struct tally *t = h->shards[0];
+    EVENTUALLY(GET(t->captured) == 1 && GET(t->captures) == 0);
     gate_shut(&h->releases);
-    OK(oar_server_snapshot(h->server, h->shards[0]->group, WAIT_MAX));
-    EVENTUALLY(gate_inside(&h->releases) == 1);
+    OK(oar_server_snapshot(h->server, t->group, WAIT_MAX));
+    EVENTUALLY(gate_inside(&h->releases) > 0);
     OK(oar_server_close(h->server));
     EVENTUALLY(alive(h) == 1);
     gate_open(&h->releases);
