@@ -43,6 +43,8 @@ type Core struct {
 	sessionOpening  bool
 	noRenewalBefore time.Duration // no session needs a keep-alive before this time; see keepAliveAt
 	extraSessionAt  time.Duration // before this time, the client opens a session only if it has none
+	sessionAt       time.Duration // before this time, it opens none at all; see pauseAfterUnusedSession
+	unusedSessions  int           // the sessions in a row that have ended before their first command
 
 	directory         *Directory // the list of the Client that runs this core directly, or nil
 	directoryVersion  uint64     // Directory.version when followDirectory last read it

@@ -188,7 +188,7 @@ func (c *Core) Deadline() time.Duration {
 	}
 	// A time that had already passed at the last sendPending needs no tick. Its work is waiting for an event, such as a
 	// completed dial or a response.
-	for _, at := range [...]time.Duration{c.keepAliveAt(), c.nextRefreshAt()} {
+	for _, at := range [...]time.Duration{c.keepAliveAt(), c.nextRefreshAt(), c.sessionAt} {
 		if at > c.lastPumpAt {
 			d = min(d, at)
 		}

@@ -129,7 +129,7 @@ func (c *Core) openSession(l *link) bool {
 	if len(c.sessions) > 0 && (c.now < c.extraSessionAt || c.resendCount > 0) {
 		return false
 	}
-	if !c.sessionOpening && c.maySend(l, 0) {
+	if !c.sessionOpening && c.now >= c.sessionAt && c.maySend(l, 0) {
 		c.sessionOpening = true
 		c.sendInternal(l, opSessionOpen)
 	}
@@ -238,7 +238,23 @@ func (c *Core) handleKeepAlive(l *link, session uint64, sent time.Duration, err 
 func (c *Core) handleExpiry(session uint64) {
 	if s := c.findSession(session); s != nil {
 		c.extraSessionAt = c.now + extraSessionPause
+		c.Recall(s.loan)
+		c.pauseAfterUnusedSession(s)
 		c.dropSession(s)
+	}
+}
+
+// pauseAfterUnusedSession delays the next session if s, like the one before it, has ended before any of its commands.
+// Clients that outnumber the group's sessions could otherwise evict each other for ever. The pause is random, and its
+// bound doubles from the time for which s has lasted.
+func (c *Core) pauseAfterUnusedSession(s *session) {
+	if s.floor > 1 {
+		c.unusedSessions = 0
+		return
+	}
+	if c.unusedSessions++; c.unusedSessions > 1 {
+		lasted := min(c.now-s.usedAt, extraSessionPause)
+		c.sessionAt = c.now + c.jitter(min(lasted<<min(c.unusedSessions-2, 20), extraSessionPause))
 	}
 }
 
