@@ -156,6 +156,7 @@ func TestDifferentAttributesAreOnlyReported(t *testing.T) {
 		for _, m := range c.members {
 			c.restart(m, byClose, tillProgram{attributes: uint64(m.id)})
 		}
+		c.sell(1) // Without an entry after the snapshot of Close, the last restart would have nothing to replay.
 		result := c.check(server.CheckNow)
 		require.True(t, result.Agrees())
 		require.Equal(t, level >= 2, strings.Contains(result.Replicas[0].Reason, "an attribute differs from server 2"))
