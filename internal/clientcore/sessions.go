@@ -252,7 +252,8 @@ func (c *Core) pauseAfterUnusedSession(s *session) {
 		c.unusedSessions = 0
 		return
 	}
-	if c.unusedSessions++; c.unusedSessions > 1 {
+	c.unusedSessions++
+	if c.unusedSessions > 1 {
 		lasted := min(c.now-s.usedAt, extraSessionPause)
 		c.sessionAt = c.now + c.jitter(min(lasted<<min(c.unusedSessions-2, 20), extraSessionPause))
 	}
