@@ -17,9 +17,10 @@ import (
 
 // A receipt has the same text in each kind of field that could share the memory of a stored row.
 type receipt struct {
-	Text string
-	Data []byte
-	Own  keptBytes
+	Text   string
+	Data   []byte
+	Nested [1][]byte // It has another decoder than a field of the row.
+	Own    keptBytes
 }
 
 // keptBytes has a decoding method that keeps its argument.
@@ -33,7 +34,7 @@ func (k *keptBytes) UnmarshalBinary(data []byte) error {
 }
 
 func (r receipt) has(text string) bool {
-	return r.Text == text && string(r.Data) == text && string(r.Own.data) == text
+	return r.Text == text && string(r.Data) == text && string(r.Nested[0]) == text && string(r.Own.data) == text
 }
 
 type receipts = one[int, receipt]
@@ -77,7 +78,7 @@ func (o *overwriter) step(s *receipts, depth int) {
 		require.Empty(o.t, unread)
 	default:
 		o.want[k] = fmt.Sprint(1000 + o.r.IntN(9000))
-		s.Rows.Put(k, receipt{o.want[k], []byte(o.want[k]), keptBytes{[]byte(o.want[k])}})
+		s.Rows.Put(k, receipt{o.want[k], []byte(o.want[k]), [1][]byte{[]byte(o.want[k])}, keptBytes{[]byte(o.want[k])}})
 	}
 }
 
