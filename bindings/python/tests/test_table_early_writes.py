@@ -68,6 +68,8 @@ class Rollout:
         self.cluster, self.rng, self.writes_early = cluster, rng, writes_early
         self.acknowledged: dict[int, bool] = {}
         self.refused: dict[int, bool] = {}
+        wait_until(lambda: self.active_items() > 0)
+        self.items_without_index = self.active_items()
 
     def place(self) -> None:
         number = len(self.acknowledged) + len(self.refused)
@@ -97,8 +99,12 @@ class Rollout:
         """Reports whether `oarlock member wait` would fail, with the advice to go back."""
         return any("start the previous program" in status["groups"][0]["checks"].get("replay_differs", "") for status in self.statuses())
 
+    def active_items(self) -> int:
+        return min(int(status["groups"][0]["upgrade"]["schema_items"]) for status in self.statuses())
+
     def is_index_active(self) -> bool:
-        return all(len(self.cluster.machine(server)._tables.sums()) == 2 for server in self.cluster.servers)
+        """Asks the servers, because all tables of a machine look active until its server has restored it."""
+        return self.active_items() > self.items_without_index
 
     def require_whole(self) -> None:
         wait_until(lambda: self.cluster.client().verify(TIMEOUT).agrees)
