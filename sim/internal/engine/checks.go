@@ -87,7 +87,7 @@ var (
 	checkRepaired              = &check{70, "when nothing fails, a server that replaces its damaged store becomes a member again without displacing any other store", nil}
 	checkMajorityLossStops     = &check{49, "a group that has lost the data of a majority stops, and reports why", nil}
 	checkRollback              = &check{80, "a rollback replaces the state and closes the sessions once, at the entry that finishes a tried upload", nil}
-	checkTrial                 = &check{81, "the state of a trial restore is never read, changed or captured", nil}
+	checkTrial                 = &check{81, "the state of a trial restore is never read, changed or stored", nil}
 	checkRollbackEnds          = &check{82, "when nothing fails, a rollback succeeds, and every upload is closed", nil}
 	checkRules                 = &check{83, "every server executes each entry under the version and the schema of the log, and only if its program has that version", nil}
 	checkActivation            = &check{84, "a version or a schema item is activated only after every member has reported it", nil}

@@ -107,6 +107,7 @@ type machineState struct {
 	rules       machineRules // the version and schema of the state
 	flaw        uint64       // not zero after a defect has changed the state; only StateHash depends on it
 	onTrial     bool         // the state is that of a trial restore
+	trialStep   uint64       // the step of the world that has made that restore
 }
 
 // The delay of a timer, and how late the timer may fire when nothing fails. Both are in cluster time.
@@ -245,6 +246,10 @@ func (m *machine) Query(q []byte) ([]byte, error) {
 
 // Snapshot implements statemachine.StateMachine.
 func (m *machine) Snapshot() (statemachine.Snapshot, error) {
+	if m.onTrial && m.trialStep == m.oracle.world.steps {
+		// The trial itself measures the state, to notice a Restore that merges. Nothing could restore this snapshot.
+		return statemachine.Encoded(nil), nil
+	}
 	m.oracle.checkMachineState(m, "captures a snapshot")
 	m.checkTold("captures a snapshot")
 	var b []byte

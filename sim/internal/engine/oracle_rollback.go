@@ -51,7 +51,7 @@ func (m *machine) restoreBackup(b *rollback, before *machineState) error {
 	o, w := m.oracle, m.oracle.world
 	if !m.executing {
 		w.countSituation(sawTrial)
-		m.onTrial = true
+		m.onTrial, m.trialStep = true, w.steps
 		if b.course == courseUnrestorable {
 			return errUnrestorable
 		}
