@@ -171,7 +171,7 @@ func (p *peerReplay) conclude(check *wire.CheckRequest, own *wire.CheckReport, v
 // followsRejection reports whether a peer that has stopped with this build stops this replica too. That must not end the
 // service of a cluster that already runs the build everywhere, unless this replica has executed the entries in question.
 func (p *peerReplay) followsRejection(peer *wire.CheckReport) bool {
-	isStarting := !p.r.guard.hasServed
+	isStarting := !p.r.guard.hasServed || p.r.replay.heir.isHeir() // An heir serves before its first check.
 	sharesEntries := peer.IsHeir && peer.Confirmed >= p.confirmed
 	return (isStarting || p.hasPeer || sharesEntries) && p.r.guard.acceptsProof()
 }

@@ -525,6 +525,33 @@ func TestTheLastServerOfARolloutIsNotOutvotedByTheFaultyRelease(t *testing.T) {
 	})
 }
 
+func TestAnHeirThatHasServedStopsWithItsPeers(t *testing.T) {
+	withLedger(t, 3, faultyLedgers[0], func(t *testing.T, o *ledgerRollout) {
+		o.mustPay(false)
+		time.Sleep(time.Second)
+		for _, id := range []raft.ServerID{1, 2} {
+			o.restart(id, false, true)
+			o.awaitComparison(id)
+		}
+		o.mustPay(true)
+		time.Sleep(checkTime)
+		require.True(t, o.isStopped(1) && o.isStopped(2))
+		require.NoError(t, o.Server(3).TakeSnapshot(o.limited(), raft.DefaultGroup))
+		for _, id := range o.IDs() {
+			o.stop(id, false)
+		}
+		o.start(3, true)
+		time.Sleep(checkTime)
+		_, err := readLedger.Ask(o.limited(), replicaOf{o.Server(3)}, true)
+		require.NoError(t, err, "no peer can contradict it yet")
+		o.start(1, true)
+		o.start(2, true)
+		time.Sleep(checkTime)
+		o.requireNoWrongAnswer(true, false)
+		o.goBack()
+	})
+}
+
 // hashless is a machine whose state cannot be hashed.
 type hashless struct{ layer }
 
