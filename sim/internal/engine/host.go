@@ -427,8 +427,11 @@ func (h *host) handleReplicaStop(r *replica, why error, store bool) {
 		return
 	}
 	h.restartPending = true
-	h.after(randomDuration(w.diskRand, 500*time.Millisecond), func() { h.restartAfterDiskError(randomDuration(w.diskRand, 3*time.Second)) })
+	h.after(randomDuration(w.diskRand, restartDelayMax), func() { h.restartAfterDiskError(randomDuration(w.diskRand, 3*time.Second)) })
 }
+
+// restartDelayMax is how long a process continues after one of its replicas has stopped.
+const restartDelayMax = 500 * time.Millisecond
 
 // restartAfterDiskError restarts a server whose disk has failed. Half of the time the whole machine restarts, and
 // otherwise only the process.

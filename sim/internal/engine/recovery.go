@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"slices"
 	"time"
 
 	core "github.com/oarlock/oarlock/internal/replica"
@@ -57,6 +58,10 @@ func (w *world) runRecoveryPhase() {
 		}
 	}
 	w.waitForRollbacks(within + 2*wire.UploadIdle)
+	if slices.ContainsFunc(w.rollbacks, (*rollback).hasStoppedItsServer) { // That was a late fault, and the server may lead a group.
+		w.runUntil(w.now + restartDelayMax)
+		w.waitFor(electedWithin, checkLeaderElected, w.missingLeader)
+	}
 	w.waitFor(within+w.plan.JoinTimeout, checkRepaired, w.pendingRepair)
 	w.checkRepairsReplacedOwnStore()
 	w.waitFor(within+w.plan.JoinTimeout, checkChangeCompletes, w.pendingChange)

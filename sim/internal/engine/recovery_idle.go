@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/client"
+	core "github.com/oarlock/oarlock/internal/replica"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -86,7 +87,19 @@ func (w *world) waitForProbes(calls []*op) {
 	if w.isFetchingSnapshot() {
 		within += chunkTimeout
 	}
+	if w.withholdsAnswers() { // A new build waits once for a silent member (design/faulty-releases.md#answers).
+		within += core.ReadTimeoutFactor * w.plan.longestTimeout()
+	}
 	w.waitForSince(began, within, checkAvailability, missing)
+}
+
+func (w *world) withholdsAnswers() bool {
+	for g := range w.oracle.groups {
+		if r := w.leaderOf(g); r != nil && r.core.WithheldAnswers() > 0 {
+			return true
+		}
+	}
+	return false
 }
 
 // checkMessageCount limits the messages that a group sends in d. It allows a request and a response per heartbeat and

@@ -173,6 +173,10 @@ func (b *rollback) markStream() bool {
 
 func (b *rollback) leader() *replica { return b.world.claimedLeader(b.group) }
 
+func (b *rollback) hasStoppedItsServer() bool {
+	return b.course == courseUnrestorable && b.trialHost != nil && b.trialHost.restartPending
+}
+
 func (b *rollback) trialReplica() *replica {
 	if !b.trialHost.up {
 		return nil
