@@ -58,10 +58,7 @@ func (w *world) runRecoveryPhase() {
 		}
 	}
 	w.waitForRollbacks(within + 2*wire.UploadIdle)
-	if slices.ContainsFunc(w.rollbacks, (*rollback).hasStoppedItsServer) { // That was a late fault, and the server may lead a group.
-		w.runUntil(w.now + restartDelayMax)
-		w.waitFor(electedWithin, checkLeaderElected, w.missingLeader)
-	}
+	w.waitAfterFailedTrial(electedWithin)
 	w.waitFor(within+w.plan.JoinTimeout, checkRepaired, w.pendingRepair)
 	w.checkRepairsReplacedOwnStore()
 	w.waitFor(within+w.plan.JoinTimeout, checkChangeCompletes, w.pendingChange)
@@ -93,6 +90,14 @@ func (w *world) runRecoveryPhase() {
 	// Wait again, because messages that arrived out of order are resent only after a few heartbeats.
 	w.waitFor(within, checkConverges, w.convergenceCondition())
 	w.checkFinalState()
+}
+
+// waitAfterFailedTrial waits for leaders again if a trial restore has just stopped its server, which may lead another group.
+func (w *world) waitAfterFailedTrial(electedWithin time.Duration) {
+	if slices.ContainsFunc(w.rollbacks, (*rollback).hasStoppedItsServer) {
+		w.runUntil(w.now + restartDelayMax)
+		w.waitFor(electedWithin, checkLeaderElected, w.missingLeader)
+	}
 }
 
 // runCalmScenarios checks a recovered cluster while it is idle, and under single faults whose outcome is known. The
