@@ -37,7 +37,7 @@ type stopCause struct {
 }
 
 // standing is what the leader must know of a member before it activates anything.
-type standing struct{ isUncompared, isStopped, doubtsPanic bool }
+type standing struct{ isUncompared, needsCheck, isStopped, doubtsPanic bool }
 
 // attach precedes the loading of a stored quarantine, which fails the withheld answers.
 func (g *releaseGuard) attach(r *Replica) { g.r, g.answers.r, g.outcomes.r = r, r, r }
@@ -54,7 +54,7 @@ func (g *releaseGuard) load(*raft.State) error {
 func (g *releaseGuard) hasOldDifference() bool {
 	d := g.r.replay.record.Difference
 	differsFromItself := d.Last != 0 && d.Build == d.PreviousBuild
-	return differsFromItself || g.r.quarantine.findings.HasDifferenceWithinBuild()
+	return differsFromItself || g.r.quarantine.findings.HasDifferenceBefore(g.r.checks.build)
 }
 
 // acceptsProof reports whether a difference from the previous program may stop the replica.
@@ -141,7 +141,8 @@ func (g *releaseGuard) setStopped(cause stopCause) {
 func (g *releaseGuard) currentStanding() standing {
 	r := g.r
 	return standing{
-		isUncompared: r.inspection.isLayer && (r.replay.awaitsVerdict() || r.replay.heir.isAwaited()),
+		isUncompared: r.inspection.isLayer && (r.replay.awaitsVerdict() || r.replay.heir.isOpen()),
+		needsCheck:   r.replay.heir.isPostponed(),
 		isStopped:    g.cause() != stopCause{},
 		doubtsPanic:  r.replay.panics.isInDoubt(),
 	}

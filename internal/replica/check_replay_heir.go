@@ -23,16 +23,20 @@ type heirStage uint8
 const (
 	heirCatchingUp heirStage = iota
 	heirWaiting
-	heirNoLongerAwaited // a later check may still compare the state
+	heirPostponed // only an activation waits, and asks for a check once it is due
 )
 
-// isHeir reports whether the state is the predecessor's up to an entry, and has not been compared since.
+// isHeir reports whether the state is the predecessor's up to an entry, and has not been compared with all voters since.
 func (h *heirCheck) isHeir() bool { return h.r.replay.record.Inherited != 0 }
 
-func (h *heirCheck) isAwaited() bool {
-	isDecided := h.r.replay.rejectsProgram() || h.r.replay.stopsReplica()
-	return h.isHeir() && h.stage != heirNoLongerAwaited && !isDecided
+// isOpen reports whether a check may still stop this heir.
+func (h *heirCheck) isOpen() bool {
+	return h.isHeir() && !h.r.replay.rejectsProgram() && !h.r.replay.stopsReplica()
 }
+
+func (h *heirCheck) isAwaited() bool { return h.isOpen() && h.stage != heirPostponed }
+
+func (h *heirCheck) isPostponed() bool { return h.isOpen() && h.stage == heirPostponed }
 
 func (h *heirCheck) turn(now time.Duration) {
 	r := h.r
@@ -45,7 +49,7 @@ func (h *heirCheck) turn(now time.Duration) {
 	case len(r.hashes.running) > 0:
 		h.waitUntil = max(h.waitUntil, now+r.checks.usualDuration())
 	case now >= h.waitUntil:
-		h.stage = heirNoLongerAwaited
+		h.stage = heirPostponed
 	case now >= h.askAt: // An election drops the request.
 		h.askAt = now + r.timeoutMax() + r.hashes.cost
 		r.checks.askForCheckNow()
@@ -78,22 +82,34 @@ func (h *heirCheck) deadline() time.Duration {
 // conclude stops both sides of a difference from an heir, and reports whether it has. A majority must not decide there.
 func (h *heirCheck) conclude(check *wire.CheckRequest, own *wire.CheckReport, voters []raft.Member) (hasStopped bool) {
 	r := h.r
-	if peer := compare.DiffersFromHeir(own, check.Reports); peer != 0 && r.guard.acceptsProof() {
+	if peer, hasExecuted := compare.DiffersFromHeir(own, check.Reports); peer != 0 && r.guard.acceptsProof() {
 		d := wire.ReplayDifference{Last: check.Index, Proven: true, FoundBy: peer}
-		if own.Confirmed < compare.LatestInherited(own, check.Reports) {
-			d.FoundBy = 0 // This replica has executed those entries.
+		if hasExecuted {
+			d.FoundBy = 0
 		}
 		r.replay.peers.reject(d)
 		return true
 	}
-	switch {
-	case !own.IsHeir:
-	case compare.IsConfirmed(own, check.Reports, 0), !lacksHash(check, voters):
+	switch index := compare.InheritedWith(own, check.Reports); {
+	case own.Build != r.checks.build: // The report is from before this start.
+	case !own.IsHeir && index == 0:
+	case lacksHash(check, voters):
+		h.stage = heirPostponed // Asking again would not bring that voter back.
+		r.replay.keepInheritance(index)
+	default:
 		r.replay.endInheritance()
-	default: // Asking again would not bring a member back.
-		h.stage = heirNoLongerAwaited
 	}
 	return false
+}
+
+// keepInheritance saves the evidence for a voter that has missed a check, and may execute the inherited entries itself. All replicas
+// that agree take the same entry, so that a later difference between them does not look like that of an heir.
+func (c *replayChecks) keepInheritance(index raft.Index) {
+	c.peers.confirmed = max(c.peers.confirmed, index)
+	if c.record.Inherited != c.peers.confirmed {
+		c.inherit(c.peers.confirmed)
+		c.writeSoon(c.r.now)
+	}
 }
 
 // inherit records that the state after index is the predecessor's. That needs no write of its own: until the record names this

@@ -278,6 +278,7 @@ func (c *stateChecks) recordObservation(own *ownCheck, o apply.Observation) {
 	}
 	if o.HashErr != nil {
 		report.Missed = o.HashErr.Error()
+		c.r.replay.endInheritance() // No check can compare it, so an activation would wait for ever.
 	}
 	own.membership = c.r.withoutWitnesses(o.Membership)
 	report.Hashed, report.StateHash, report.Declared = o.Hashed, o.Hash, o.Declared

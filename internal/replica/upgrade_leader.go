@@ -58,6 +58,7 @@ type upgradeLeaderState struct {
 	lacksReports  bool   // a new group has no rules, because reports are missing that may still arrive
 
 	doubtedAt time.Duration // when doubted was last empty
+	checkAt   time.Duration // the earliest time for the next state check that an activation needs
 
 	doubted []wire.UpgradeBlocker // see replayBlockers and tableBlockers
 	tables  *tableCheck           // nil unless a table is about to be activated
@@ -285,6 +286,7 @@ func (u *upgrades) planEntry(now time.Duration, programs []memberProgram, comple
 	if len(l.doubted) > 0 {
 		next = active
 		u.awaitComparisons(now, programs)
+		u.checkHeirs(now, programs)
 	}
 	u.planActivation(now, active, next)
 }
@@ -297,6 +299,18 @@ func (u *upgrades) awaitComparisons(now time.Duration, programs []memberProgram)
 		// After a start of all servers, the first commands may already need the new rules. During a rollout, commands continue.
 		l.polling, l.pausing = true, l.pausing || !u.hasServed() && !u.hasFollowed
 	}
+}
+
+// checkHeirs asks for the state check that a voter has missed. An idle group would have none. The pauses grow, because that voter
+// may be far behind, and each check delays the commands.
+func (u *upgrades) checkHeirs(now time.Duration, programs []memberProgram) {
+	r, l := u.r, &u.leader
+	needsCheck := func(p memberProgram) bool { return p.report != nil && p.report.NeedsCheck }
+	if now < l.checkAt || !slices.ContainsFunc(programs, needsCheck) {
+		return
+	}
+	l.checkAt = now + max(r.checks.usualDuration(), now-l.doubtedAt)
+	r.checks.askLeader(&wire.CheckWanted{Now: r.checks.cycle() == 0})
 }
 
 // planFirstRules gives a new group its first rules, once the programs of its members are known.

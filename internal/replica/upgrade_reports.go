@@ -35,6 +35,8 @@ type programReport struct {
 	// Both change during a process run.
 	Uncompared bool `msgpack:"uncompared,omitempty"`
 	Stopped    bool `msgpack:"stopped,omitempty"`
+	// NeedsCheck is true if that comparison lacks only a state check of all voters, and the member no longer asks for one.
+	NeedsCheck bool `msgpack:"needs_check,omitempty"`
 	// DoubtsPanic is true while the replay has undone an entry that the previous build may have completed.
 	DoubtsPanic bool `msgpack:"doubts_panic,omitempty"`
 	// Build is set if the member answers an outcomeRequest.
@@ -105,6 +107,7 @@ func (u *upgrades) currentReport() (report *programReport, known bool) {
 	current.Readiness, current.HoldsLevelZero = u.reportReadiness(), u.levelZero.held && !r.applier.Rules().Finalized()
 	standing := r.guard.currentStanding()
 	current.Uncompared, current.Stopped, current.DoubtsPanic = standing.isUncompared, standing.isStopped, standing.doubtsPanic
+	current.NeedsCheck = standing.needsCheck
 	if r.guard.outcomes.isPossible() {
 		current.Build = r.checks.build
 	}

@@ -35,6 +35,8 @@ type ledgerRollout struct {
 	isNew  map[raft.ServerID]bool // the server runs next
 	edits  int                    // how often next was edited; each edit is another build
 
+	hashTime time.Duration // of the programs that start from now on
+
 	sent         map[int]booking
 	acknowledged []int
 }
@@ -50,9 +52,9 @@ func startLedgerFrom(t *testing.T, random *rand.Rand, servers int, first, next l
 		Servers: servers, Seed: random.Uint64(),
 		Machine: func(id raft.ServerID) statemachine.StateMachine {
 			if o.isNew[id] {
-				return buildOf(o.next.new(), 2+o.edits, 0)
+				return buildOf(o.next.new(), 2+o.edits, o.hashTime)
 			}
-			return buildOf(first.new(), 1, 0)
+			return buildOf(first.new(), 1, o.hashTime)
 		},
 	})
 	time.Sleep(checkTime) // A restart during the bootstrap would leave the group without a schema.
@@ -259,6 +261,10 @@ func (o *ledgerRollout) goBack() (hasReplaced bool) {
 		time.Sleep(time.Duration(o.random.IntN(2)) * checkTime)
 	}
 	time.Sleep(checkTime)
+	return o.finishGoingBack()
+}
+
+func (o *ledgerRollout) finishGoingBack() (hasReplaced bool) {
 	o.check(client.CheckNow)
 	for _, id := range o.IDs() {
 		if !o.serves(id) {

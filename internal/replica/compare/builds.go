@@ -107,21 +107,40 @@ func hasSameRelease(own, peer *wire.CheckReport) bool {
 	return isServing && hasSameBuilds && peer.Hashed
 }
 
-// LatestInherited returns the last entry whose state an heir with the release of own has from the predecessor, or 0.
-func LatestInherited(own *wire.CheckReport, reports []wire.CheckReport) (index raft.Index) {
+// InheritedWith returns the last entry up to which the replicas with the state of own have the predecessor's results. It returns 0 if
+// none of them is an heir.
+func InheritedWith(own *wire.CheckReport, reports []wire.CheckReport) (index raft.Index) {
+	hasHeir := false
 	for i := range reports {
-		if hasSameRelease(own, &reports[i]) {
-			index = max(index, inherited(&reports[i]))
+		if peer := &reports[i]; hasSameRelease(own, peer) && SameState(own, peer) {
+			index, hasHeir = max(index, peer.Confirmed), hasHeir || peer.IsHeir
 		}
+	}
+	if !hasHeir {
+		return 0
 	}
 	return index
 }
 
-// DiffersFromHeir compares the latest heirs with the replicas that have executed the inherited entries with the new build. If
-// each side has one state and the two are proven to differ, it returns a server of the side that own is not on. Otherwise it
-// returns 0: a build whose replicas diverge from each other proves nothing.
-func DiffersFromHeir(own *wire.CheckReport, reports []wire.CheckReport) raft.ServerID {
-	index := LatestInherited(own, reports)
+// DiffersFromHeir looks for an heir whose state differs from that of the replicas that have executed its inherited entries with the
+// new build. It returns a server of the side that own is not on, or 0, and whether own has executed those entries.
+func DiffersFromHeir(own *wire.CheckReport, reports []wire.CheckReport) (peer raft.ServerID, hasExecuted bool) {
+	for i := range reports {
+		heir := &reports[i]
+		if !heir.IsHeir || !hasSameRelease(own, heir) {
+			continue
+		}
+		if peer := otherSideAt(heir.Confirmed, own, reports); peer != 0 {
+			return peer, own.Confirmed < heir.Confirmed
+		}
+	}
+	return 0, false
+}
+
+// otherSideAt divides the replicas by whether they have the predecessor's results up to an entry. If each side has one state and the
+// two are proven to differ, it returns a server of the side that own is not on. Otherwise it returns 0: a build whose replicas diverge
+// from each other proves nothing.
+func otherSideAt(index raft.Index, own *wire.CheckReport, reports []wire.CheckReport) raft.ServerID {
 	var ownSide, otherSide *wire.CheckReport
 	for i := range reports {
 		peer, side := &reports[i], &otherSide
@@ -162,9 +181,10 @@ func IsRival(own, peer *wire.CheckReport) bool {
 	return peer.Build != own.Build && peer.Predecessor != own.Build && peer.Rejected == 0
 }
 
-// HasDifferenceWithinBuild reports whether replicas of one build have different states, or a restore has changed this one's.
-func (f *Findings) HasDifferenceWithinBuild() bool {
-	differs := func(p wire.CheckPair) bool { return p.State.Through != 0 && !p.AcrossBuilds }
+// HasDifferenceBefore reports whether replicas of one build have different states, or a restore has changed this one's. A difference
+// that has begun within the given build does not count: its replicas may have inherited different entries from the predecessor.
+func (f *Findings) HasDifferenceBefore(build uint64) bool {
+	differs := func(p wire.CheckPair) bool { return p.State.Through != 0 && !p.AcrossBuilds && p.BeganIn != build }
 	return f.Restore != 0 || f.Quarantine != 0 || slices.ContainsFunc(f.Pairs, differs)
 }
 

@@ -132,13 +132,21 @@ func compareStates(p *wire.CheckPair, check *wire.CheckRequest, a, b *wire.Check
 	case check.ID.Compare(p.StateCheck) < 0: // a delayed report must not undo a later check
 	case SameState(a, b):
 		p.StateCheck, p.StateAgreed, p.State, p.AcrossBuilds = check.ID, check.Index, wire.CheckRange{}, false
-		p.RefusedWrites = false
+		p.RefusedWrites, p.BeganIn = false, 0
 	case differentState(a, b):
 		p.StateCheck = check.ID
 		p.RefusedWrites = LacksWritesOf(a, b, check.Reports) || LacksWritesOf(b, a, check.Reports)
 		// A quarantine proves a difference within one build, even if this replica has missed the check that found it.
-		isWithinBuild := a.Build == b.Build || a.Quarantined || b.Quarantined
+		hasQuarantine := a.Quarantined || b.Quarantined
+		isWithinBuild := a.Build == b.Build || hasQuarantine
 		wasWithinBuild := p.State.Through != 0 && !p.AcrossBuilds
+		switch {
+		case wasWithinBuild:
+		case isWithinBuild && !hasQuarantine:
+			p.BeganIn = a.Build
+		default:
+			p.BeganIn = 0
+		}
 		hasFaultyBuild := a.Rejected != 0 || b.Rejected != 0
 		p.AcrossBuilds = hasFaultyBuild || !isWithinBuild && !wasWithinBuild
 		widen(&p.State, wire.CheckRange{After: p.StateAgreed, Through: check.Index, Latest: check.Index})
