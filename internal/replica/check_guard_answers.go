@@ -28,6 +28,7 @@ type answerHold struct {
 	dispute        answerDispute
 	passed         raft.Index // the answers up to this entry need no further comparison
 	suspendedUntil [disputeKinds]time.Duration
+	harmless       int // the disputes about a refusal that have passed in this process run
 }
 
 type withheldAnswer struct {
@@ -64,10 +65,10 @@ const (
 	disputeKinds
 )
 
-// assumePredecessor prepares the first run of a build. It may lead before any check or report has shown the members' builds.
+// assumePredecessor prepares a start during a rollout. The replica may lead before any check or report has shown the members' builds.
 func (h *answerHold) assumePredecessor() {
 	r := h.r
-	if !r.replay.awaitsVerdict() {
+	if !r.replay.awaitsVerdict() && !r.replay.record.Mixed {
 		return
 	}
 	for _, m := range r.withoutWitnesses(r.membership).Members() {
@@ -331,8 +332,14 @@ func (h *answerHold) pass(index raft.Index) {
 		return
 	}
 	pause := r.hashes.pause(hashForCheck)
-	if h.dispute.kind == disputeResult { // With a new field, every result of a correct release differs.
+	switch h.dispute.kind {
+	case disputeResult: // With a dropped field, every result of a correct release differs.
 		pause = max(pause, suspensionIntervals*r.group.CheckInterval, r.checks.cycle())
+	case disputeRefusal: // A correct release rarely causes these, and the next one may change the state.
+		h.harmless++
+		if h.harmless < exactHoldsMax {
+			pause = 0
+		}
 	}
 	h.suspendedUntil[h.dispute.kind] = r.now + pause
 	h.dispute = answerDispute{}

@@ -27,7 +27,7 @@ func (c *replayChecks) placeBuild() {
 	own, accepted, builds := c.r.checks.build, c.acceptedBuild(), c.record.Builds
 	ranLast := len(builds) > 0 && builds[len(builds)-1] == own && accepted == own
 	if !ranLast || !c.enabled {
-		c.record.Inherited = 0
+		c.record.Inherited, c.record.Mixed = 0, false
 	}
 	if len(builds) == 0 { // 0.10.0 keeps no list.
 		for _, h := range c.record.Hashes {
@@ -60,6 +60,17 @@ func (c *replayChecks) predecessor() uint64 {
 		return c.record.Builds[n-2]
 	}
 	return 0
+}
+
+// assumeMixed begins the first run of a build. That needs no write of its own: until the record names this build, each start does it again.
+func (c *replayChecks) assumeMixed() { c.record.Mixed = true }
+
+// setMixed records what a check has shown about the peers' builds.
+func (c *replayChecks) setMixed(isMixed bool) {
+	if c.record.Mixed != isMixed {
+		c.record.Mixed = isMixed
+		c.writeSoon(c.r.now)
+	}
 }
 
 // isEarlierBuild is false for the running build, and for one from which it has gone back.

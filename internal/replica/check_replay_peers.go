@@ -22,7 +22,6 @@ type peerReplay struct {
 	replayed raft.Index // the last of them that the previous build may have executed on this server
 
 	confirmed raft.Index // the last entry after which the state is known to be that of an earlier build
-	hasPeer   bool       // a peer ran the predecessor at the latest check
 	isProven  bool       // the difference at differs is proof, unless a peer that has yet to report agrees
 
 	awaitedAt time.Duration // when the stage peersAwaited began
@@ -57,6 +56,7 @@ func (p *peerReplay) begin(restored raft.Index) {
 	if p.r.replay.isEarlierBuild(p.previous) {
 		p.stage, p.confirmed = peersCatchingUp, restored
 		p.r.replay.inherit(restored)
+		p.r.replay.assumeMixed()
 	}
 }
 
@@ -145,7 +145,10 @@ func (p *peerReplay) conclude(check *wire.CheckRequest, own *wire.CheckReport, v
 		return
 	}
 	v := compare.WithPredecessor(own, check.Reports)
-	p.hasPeer, v.Proven = v.HasPeer, v.Proven && r.guard.acceptsProof()
+	v.Proven = v.Proven && r.guard.acceptsProof()
+	if v.HasPeer {
+		r.replay.setMixed(true)
+	}
 	if v.Agrees {
 		p.confirmed = max(p.confirmed, check.Index)
 	}
@@ -155,6 +158,9 @@ func (p *peerReplay) conclude(check *wire.CheckRequest, own *wire.CheckReport, v
 	if peer := compare.RejectedBy(own, check.Reports); peer != nil && !v.Proven && p.followsRejection(peer) {
 		p.reject(wire.ReplayDifference{Last: check.Index, Proven: true, FoundBy: peer.Replica.Server})
 		return
+	}
+	if !v.HasPeer && !lacksHash(check, voters) { // Not earlier: the last server of the rollout may have found the proof.
+		r.replay.setMixed(false)
 	}
 	if !v.Proven && r.replay.heir.conclude(check, own, voters) {
 		return
@@ -173,7 +179,7 @@ func (p *peerReplay) conclude(check *wire.CheckRequest, own *wire.CheckReport, v
 func (p *peerReplay) followsRejection(peer *wire.CheckReport) bool {
 	isStarting := !p.r.guard.hasServed || p.r.replay.heir.isHeir() // An heir serves before its first check.
 	sharesEntries := peer.IsHeir && peer.Confirmed >= p.confirmed
-	return (isStarting || p.hasPeer || sharesEntries) && p.r.guard.acceptsProof()
+	return (isStarting || p.r.replay.record.Mixed || sharesEntries) && p.r.guard.acceptsProof()
 }
 
 func (p *peerReplay) applyVerdict(v compare.BuildVerdict, check *wire.CheckRequest, voters []raft.Member) {
@@ -218,8 +224,12 @@ func (p *peerReplay) reject(d wire.ReplayDifference) {
 	p.end(peersNotNeeded)
 }
 
-// mayYetDiffer reports whether a peer with the predecessor may still show that the executed entries were wrong.
-func (p *peerReplay) mayYetDiffer() bool { return p.hasPeer && p.r.applied > p.confirmed }
+// mayYetDiffer reports whether a peer may still show that the executed entries were wrong.
+func (p *peerReplay) mayYetDiffer() bool {
+	r := p.r
+	mayBeCompared := r.replay.record.Mixed && !r.checkLeader.isAlone()
+	return mayBeCompared && r.applied > p.confirmed
+}
 
 func (p *peerReplay) end(stage peerStage) {
 	if p.stage == stage {

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -33,9 +34,14 @@ type (
 		ID, Seat          int
 		IsSpecial, IsMild bool // a mild ticket is refused by a result instead of an error
 	}
-	sale         struct{ IsSold bool }
+	sale struct {
+		IsSold bool
+		Note   string
+	}
+	bareSale     struct{ IsSold bool }
 	detailedSale struct {
 		IsSold bool
+		Note   string
 		Seat   int
 	}
 )
@@ -50,13 +56,19 @@ func (h *hall) sell(t ticket, taken error) (sale, error) {
 		return sale{}, taken
 	}
 	h.Seats[t.ID] = t.Seat
-	return sale{IsSold: true}, nil
+	return sale{true, "sold"}, nil
 }
 
 // markingBuild is a build that also tells its refusals from its results, as an unwrapped model does.
 type markingBuild struct {
 	build
 	apply.Refuser
+	hashTime *atomic.Int64 // it may change while the server runs
+}
+
+func (b markingBuild) StateHash() uint64 {
+	time.Sleep(time.Duration(b.hashTime.Load()))
+	return b.build.StateHash()
 }
 
 type hallRelease struct {
@@ -71,7 +83,7 @@ func hallModel[R any](sell func(*hall, ticket) (R, error)) *oarlock.Model[*hall,
 func overbook(h *hall, t ticket) (sale, error) {
 	if t.IsSpecial {
 		h.Seats[t.ID] = t.Seat
-		return sale{IsSold: true}, nil
+		return sale{true, "sold"}, nil
 	}
 	return h.sell(t, errSeatTaken)
 }
@@ -88,10 +100,10 @@ var (
 			}
 			return h.sell(t, errSeatTaken)
 		}).New},
-		{"also has a new field in its result", hallModel(func(h *hall, t ticket) (detailedSale, error) {
+		{"also rewords its results", hallModel(func(h *hall, t ticket) (sale, error) {
 			t.IsSpecial = t.IsSpecial && !t.IsMild // Its successful results are not compared.
 			s, err := overbook(h, t)
-			return detailedSale{s.IsSold, t.Seat}, err
+			return sale{s.IsSold, "done"}, err
 		}).New},
 	}
 	correctHalls = []hallRelease{
@@ -101,7 +113,11 @@ var (
 		}).New},
 		{"a new field in a result", hallModel(func(h *hall, t ticket) (detailedSale, error) {
 			s, err := h.sell(t, errSeatTaken)
-			return detailedSale{s.IsSold, t.Seat}, err
+			return detailedSale{s.IsSold, s.Note, t.Seat}, err
+		}).New},
+		{"a dropped field in a result", hallModel(func(h *hall, t ticket) (bareSale, error) {
+			s, err := h.sell(t, errSeatTaken)
+			return bareSale{s.IsSold}, err
 		}).New},
 	}
 )
@@ -109,19 +125,20 @@ var (
 // A hallRollout has one server that keeps the first release. Its oracle is that each answer is true after going back.
 type hallRollout struct {
 	*ledgerRollout
-	old raft.ServerID
+	old                      raft.ServerID
+	oldHashTime, newHashTime atomic.Int64
 
 	mu      sync.Mutex
 	tickets int
 	answers map[int]bool // whether the ticket was sold
 }
 
-func newHall(isNew bool, next hallRelease) statemachine.StateMachine {
-	m, number := firstHall.New(), 1
+func (o *hallRollout) newHall(isNew bool, next hallRelease) statemachine.StateMachine {
+	m, number, hashTime := firstHall.New(), 1, &o.oldHashTime
 	if isNew {
-		m, number = next.new(), 2
+		m, number, hashTime = next.new(), 2, &o.newHashTime
 	}
-	return markingBuild{buildOf(m, number, 0).(build), m.(apply.Refuser)}
+	return markingBuild{buildOf(m, number, 0).(build), m.(apply.Refuser), hashTime}
 }
 
 func startHall(t *testing.T, random *rand.Rand, next hallRelease) *hallRollout {
@@ -129,10 +146,10 @@ func startHall(t *testing.T, random *rand.Rand, next hallRelease) *hallRollout {
 	o := &hallRollout{ledgerRollout: &ledgerRollout{t: t, random: random, isNew: map[raft.ServerID]bool{}}, answers: map[int]bool{}}
 	o.Cluster = servertest.Start(t, servertest.Options{
 		Seed:    random.Uint64(),
-		Machine: func(id raft.ServerID) statemachine.StateMachine { return newHall(o.isNew[id], next) },
+		Machine: func(id raft.ServerID) statemachine.StateMachine { return o.newHall(o.isNew[id], next) },
 		Kinds: func(id raft.ServerID) map[string]statemachine.Kind {
 			isNew := o.isNew[id]
-			newShard := func(statemachine.GroupInfo) (statemachine.StateMachine, error) { return newHall(isNew, next), nil }
+			newShard := func(statemachine.GroupInfo) (statemachine.StateMachine, error) { return o.newHall(isNew, next), nil }
 			return map[string]statemachine.Kind{"hall": {New: newShard}}
 		},
 	})
@@ -218,7 +235,10 @@ func (o *hallRollout) disturb() {
 func (o *hallRollout) requireTrueAnswers() {
 	require.NoError(o.t, o.Network().SetFaults(memnet.Faults{}))
 	for _, id := range o.shuffled() {
-		if o.isNew[id] {
+		switch {
+		case o.Server(id) == nil:
+			o.start(id, false)
+		case o.isNew[id]:
 			o.restart(id, o.oneIn(2), false)
 		}
 	}

@@ -38,7 +38,13 @@ type paymentAnswer struct {
 }
 
 func startDisorder(t *testing.T, random *rand.Rand, next ledgerRelease) *disorderlyRollout {
-	o := &disorderlyRollout{began: time.Now(), ledgerRollout: startLedger(t, random, []int{3, 3, 5}[random.IntN(3)], next)}
+	o, servers := &disorderlyRollout{began: time.Now()}, []int{3, 3, 5}[random.IntN(3)]
+	var witnesses []raft.ServerID
+	if random.IntN(4) == 0 {
+		witnesses = append(witnesses, raft.ServerID(servers))
+	}
+	t.Logf("%d servers, with the witnesses %v", servers, witnesses)
+	o.ledgerRollout = startLedgerFrom(t, random, servers, firstLedger, next, witnesses...)
 	o.mustPay(false)
 	time.Sleep(time.Second) // The servers record their build.
 	if o.oneIn(2) {

@@ -35,7 +35,8 @@ type ledgerRollout struct {
 	isNew  map[raft.ServerID]bool // the server runs next
 	edits  int                    // how often next was edited; each edit is another build
 
-	hashTime time.Duration // of the programs that start from now on
+	hashTime  time.Duration // of the programs that start from now on
+	witnesses []raft.ServerID
 
 	sent         map[int]booking
 	acknowledged []int
@@ -45,11 +46,12 @@ func startLedger(t *testing.T, random *rand.Rand, servers int, next ledgerReleas
 	return startLedgerFrom(t, random, servers, firstLedger, next)
 }
 
-func startLedgerFrom(t *testing.T, random *rand.Rand, servers int, first, next ledgerRelease) *ledgerRollout {
+func startLedgerFrom(t *testing.T, random *rand.Rand, servers int, first, next ledgerRelease, witnesses ...raft.ServerID) *ledgerRollout {
 	t.Log("the release:", next.name)
-	o := &ledgerRollout{t: t, random: random, next: next, isNew: map[raft.ServerID]bool{}, sent: map[int]booking{}}
+	o := &ledgerRollout{t: t, random: random, next: next, witnesses: witnesses, isNew: map[raft.ServerID]bool{}, sent: map[int]booking{}}
 	o.Cluster = servertest.Start(t, servertest.Options{
 		Servers: servers, Seed: random.Uint64(),
+		Configure: func(id raft.ServerID, all *server.Options) { all.Witness = slices.Contains(witnesses, id) },
 		Machine: func(id raft.ServerID) statemachine.StateMachine {
 			if o.isNew[id] {
 				return buildOf(o.next.new(), 2+o.edits, o.hashTime)
@@ -64,6 +66,11 @@ func startLedgerFrom(t *testing.T, random *rand.Rand, servers int, first, next l
 func withLedger(t *testing.T, servers int, next ledgerRelease, test func(*testing.T, *ledgerRollout)) {
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) { test(t, startLedger(t, rand.New(rand.NewPCG(1, 1)), servers, next)) })
+}
+
+// IDs returns the servers that run the ledger.
+func (o *ledgerRollout) IDs() []raft.ServerID {
+	return slices.DeleteFunc(o.Cluster.IDs(), func(id raft.ServerID) bool { return slices.Contains(o.witnesses, id) })
 }
 
 func (o *ledgerRollout) oneIn(n int) bool { return o.random.IntN(n) == 0 }

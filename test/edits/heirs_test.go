@@ -131,3 +131,16 @@ func TestAServerThatDivergesDoesNotStopTheHeirsThatHaveAgreedWithIt(t *testing.T
 		}
 	})
 }
+
+func TestTheReplayOfTheLastServerStopsThoseThatHadNothingToReplay(t *testing.T) {
+	withLedger(t, 3, faultyLedgers[0], func(t *testing.T, o *ledgerRollout) {
+		o.mustPay(true)
+		time.Sleep(checkTime)
+		for _, id := range o.IDs() {
+			o.restart(id, id == 3, true)
+			time.Sleep(checkTime)
+		}
+		o.requireNoWrongAnswer(true, false)
+		o.goBack()
+	})
+}

@@ -1,0 +1,241 @@
+package edits
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/bubble"
+	"github.com/oarlock/oarlock/internal/testcluster"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/transport/memnet"
+)
+
+// Only the first changed command of a rollout can get a wrong answer, and random disturbances rarely meet it. So these tests aim
+// theirs at that command. None keeps the previous program away for two election timeouts, after which no answer waits for it.
+
+type hallEvent struct {
+	name string
+	do   func(*hallRollout)
+}
+
+// hallPasts leave the leader with an outdated picture of the server that runs the previous program.
+var hallPasts = []hallEvent{
+	{"some sales, whose results may differ", func(o *hallRollout) { o.virtualTimeOfSales() }},
+	{"the old server restarts", func(o *hallRollout) { o.restart(o.old, o.oneIn(2), false) }},
+	{"the old server falls behind", func(o *hallRollout) {
+		o.Isolate(o.old)
+		o.virtualTimeOfSales()
+		o.Heal()
+	}},
+	{"the old server falls behind, and catches up under another leader", func(o *hallRollout) {
+		leader, other := o.leader(), o.otherNewServer()
+		o.Isolate(o.old)
+		o.virtualTimeOfSales()
+		o.transferTo(other)
+		o.Heal()
+		time.Sleep(checkTime)
+		o.transferTo(leader)
+	}},
+}
+
+// Accidents happen while the changed command is executed.
+var (
+	networkAccidents = []hallEvent{
+		{"nothing", func(*hallRollout) {}},
+		{"the old server's messages are lost", func(o *hallRollout) { o.cutBriefly(o.old, o.leader()) }},
+		{"the messages to the old server are lost", func(o *hallRollout) { o.cutBriefly(o.leader(), o.old) }},
+	}
+	hallAccidents = append([]hallEvent{
+		{"the leader steps down", func(o *hallRollout) { o.t.Log(o.Client().StepDown(o.limited())) }},
+		{"the leader restarts", func(o *hallRollout) {
+			if leader := o.leader(); leader != o.old {
+				o.restart(leader, o.oneIn(2), true)
+			}
+		}},
+	}, networkAccidents...)
+)
+
+// prepare rolls the release out, and returns the accidents that the resulting cluster must withstand.
+func (o *hallRollout) prepare() []hallEvent {
+	if o.oneIn(5) {
+		o.t.Log("event: both new servers start at once, and learn late what the old one runs")
+		time.Sleep(checkTime)
+		ids := o.shuffled()
+		o.old = ids[0]
+		o.transferTo(ids[1])
+		o.startNewServersAtOnce(ids[1], ids[2])
+		return hallAccidents
+	}
+	o.rollOut().delayOldServer(time.Duration(o.random.IntN(3)) * 5 * time.Millisecond)
+	for range o.random.IntN(3) {
+		o.happen(hallPasts)
+		time.Sleep(time.Second)
+	}
+	switch o.random.IntN(5) {
+	case 0:
+		o.t.Log("event: the other new server is down")
+		o.stop(o.otherNewServer(), o.oneIn(2))
+	case 1:
+		o.t.Log("event: a hash takes much longer than the last")
+		o.oldHashTime.Store(int64(4 * time.Second))
+		o.newHashTime.Store(int64(4 * time.Second))
+		return networkAccidents // Under another leader, the old server's hash would put it too far behind.
+	case 2:
+		o.t.Log("event: both new servers restart, and learn late what the old one runs")
+		o.startNewServersAtOnce(o.leader(), o.otherNewServer())
+	}
+	return hallAccidents
+}
+
+func (o *hallRollout) startNewServersAtOnce(leader, follower raft.ServerID) {
+	o.stop(follower, false)
+	o.stop(leader, o.oneIn(2))
+	o.delayOldServer(200 * time.Millisecond)
+	o.start(leader, true)
+	o.start(follower, true)
+}
+
+func (o *hallRollout) happen(events []hallEvent) {
+	event := events[o.random.IntN(len(events))]
+	o.t.Log("event:", event.name)
+	event.do(o)
+}
+
+// leader asks the old server, because a leader that holds its callers confirms nothing.
+func (o *hallRollout) leader() raft.ServerID {
+	for began := time.Now(); ; time.Sleep(time.Millisecond) {
+		if leader := o.Server(o.old).Status().Groups[0].Leader; leader != 0 && o.Server(leader) != nil {
+			return leader
+		}
+		require.Less(o.t, time.Since(began), checkTime, "no leader")
+	}
+}
+
+func (o *hallRollout) otherNewServer() raft.ServerID {
+	leader := o.leader()
+	return slices.DeleteFunc(o.IDs(), func(id raft.ServerID) bool { return id == o.old || id == leader })[0]
+}
+
+func (o *hallRollout) transferTo(id raft.ServerID) {
+	require.NoError(o.t, o.Client().TransferLeadership(o.limited(), id))
+	time.Sleep(100 * time.Millisecond) // The old server learns of it.
+}
+
+func (o *hallRollout) delayOldServer(by time.Duration) {
+	for _, id := range o.IDs() {
+		faults := memnet.Faults{DelayMin: by, DelayMax: by}
+		require.NoError(o.t, errors.Join(o.Network().SetFaultsBetween(o.old, id, faults), o.Network().SetFaultsBetween(id, o.old, faults)))
+	}
+}
+
+func (o *hallRollout) cutBriefly(from, to raft.ServerID) {
+	o.Network().Cut(from, to)
+	time.Sleep(time.Duration(o.random.IntN(200)) * time.Millisecond)
+	o.Heal()
+}
+
+// buyAtOnce sends the tickets that expose each faulty release, within a few milliseconds of an accident.
+func (o *hallRollout) buyAtOnce(accidents []hallEvent) error {
+	const spread = 20 * time.Millisecond
+	var running sync.WaitGroup
+	failures := make([]error, 4)
+	for i := range failures {
+		t := ticket{Seat: -(i % 2) * 1000 * i, IsSpecial: true, IsMild: o.oneIn(2) && i > 1}
+		delay := time.Duration(o.random.Int64N(int64(spread)))
+		running.Go(func() {
+			time.Sleep(delay)
+			failures[i] = o.buy(o.t.Context(), t)
+		})
+	}
+	time.Sleep(time.Duration(o.random.Int64N(int64(spread))))
+	o.happen(accidents)
+	running.Wait()
+	return errors.Join(failures...)
+}
+
+func TestNoAccidentLetsAFaultyLeaderGiveItsFirstWrongAnswer(t *testing.T) {
+	seed := testcluster.Seed(t)
+	for i := range 3 * *ledgerRollouts {
+		t.Run(fmt.Sprint(i), func(t *testing.T) {
+			bubble.Test(t, func(t *testing.T) {
+				o := startHall(t, rand.New(rand.NewPCG(seed, uint64(i))), faultyHalls[i%len(faultyHalls)])
+				t.Log("unanswered:", o.buyAtOnce(o.prepare())) // Slow hashes can outlast a call.
+				o.oldHashTime.Store(0)
+				o.newHashTime.Store(0)
+				o.delayOldServer(0)
+				o.requireTrueAnswers()
+			})
+		})
+	}
+}
+
+func TestARefusalThatNoCheckDecidesIsNotAcknowledged(t *testing.T) {
+	withHall(t, faultyHalls[0], func(t *testing.T, o *hallRollout) {
+		o.oldHashTime.Store(int64(checkTime))
+		_, err := firstHall.Propose(o.limited(), sessionless{o.Server(o.leader())}, ticket{ID: -1, IsSpecial: true})
+		require.ErrorIs(t, err, client.ErrUnknown)
+		require.ErrorContains(t, err, "oarlock verify")
+	})
+}
+
+func TestAServerThatIsDownDoesNotDelayTheCheckOfAHarmlessDifference(t *testing.T) {
+	withHall(t, correctHalls[3], func(t *testing.T, o *hallRollout) {
+		o.stop(o.otherNewServer(), true)
+		require.Less(t, o.virtualTimeOfSales(), 60*time.Millisecond)
+	})
+}
+
+func TestAHarmlessDifferenceDoesNotHideARefusalThatChangesTheState(t *testing.T) {
+	for name, c := range map[string]struct {
+		release          hallRelease
+		harmless, faulty ticket
+	}{
+		"a reworded result":          {faultyHalls[2], ticket{Seat: 1}, ticket{IsSpecial: true}},
+		"an error for a mild ticket": {faultyHalls[1], ticket{IsSpecial: true, IsMild: true}, ticket{Seat: 1, IsSpecial: true}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withHall(t, c.release, func(t *testing.T, o *hallRollout) {
+				o.newHashTime.Store(int64(100 * time.Millisecond))
+				checks := o.Server(o.old).Status().Groups[0].Checks.Checks
+				require.NoError(t, o.buy(t.Context(), c.harmless))
+				time.Sleep(time.Millisecond)
+				require.Greater(t, o.Server(o.old).Status().Groups[0].Checks.Checks, checks, "the answers were equal")
+				require.NoError(t, o.buy(t.Context(), c.faulty))
+				o.requireTrueAnswers()
+			})
+		})
+	}
+}
+
+func TestALeaderThatHasSeenProofSendsNoAnswerWhileItWaitsForAVoter(t *testing.T) {
+	withHall(t, faultyHalls[0], func(t *testing.T, o *hallRollout) {
+		o.stop(o.otherNewServer(), true)
+		require.NoError(t, o.buy(t.Context(), ticket{IsSpecial: true, IsMild: true}))
+		o.requireTrueAnswers()
+	})
+}
+
+func TestAServerThatStopsBeforeItsFirstCheckKeepsTheWayBack(t *testing.T) {
+	withLedger(t, 3, faultyLedgers[0], func(t *testing.T, o *ledgerRollout) {
+		o.mustPay(false)
+		time.Sleep(time.Second)
+		require.NoError(t, o.Client().TransferLeadership(o.limited(), 3))
+		o.restart(1, false, true)
+		time.Sleep(checkTime)
+		o.hashTime = 100 * time.Millisecond
+		o.restart(1, false, true)
+		o.mustPay(true)
+		require.NoError(t, o.Settle(t.Context()))
+		o.restart(1, false, false)
+		time.Sleep(checkTime)
+		require.False(t, o.finishGoingBack(), "going back needs no repair")
+	})
+}
