@@ -310,7 +310,8 @@ func (u *upgrades) checkHeirs(now time.Duration, programs []memberProgram) {
 		return
 	}
 	l.checkAt = now + max(r.checks.usualDuration(), now-l.doubtedAt)
-	r.checks.askLeader(&wire.CheckWanted{Now: r.checks.cycle() == 0})
+	staggersChecks := r.group.CheckInterval >= 0 && r.checks.cycle() != 0
+	r.checks.askLeader(&wire.CheckWanted{Now: !staggersChecks})
 }
 
 // planFirstRules gives a new group its first rules, once the programs of its members are known.

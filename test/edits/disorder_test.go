@@ -160,6 +160,9 @@ func (o *disorderlyRollout) run(switches []switchTo) map[int]paymentAnswer {
 	require.NoError(o.t, o.Network().SetFaults(memnet.Faults{}))
 	o.calls.Wait()
 	time.Sleep(2 * checkTime)
+	if len(o.witnesses) > 0 { // If all full voters have stopped, it may lead for so long (design/members.md#witnesses).
+		time.Sleep(30 * time.Second)
+	}
 	o.lookForStop()
 	return o.answers
 }
