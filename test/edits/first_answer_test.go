@@ -183,6 +183,9 @@ func TestARefusalThatNoCheckDecidesIsNotAcknowledged(t *testing.T) {
 		_, err := firstHall.Propose(o.limited(), sessionless{o.Server(o.leader())}, ticket{ID: -1, IsSpecial: true})
 		require.ErrorIs(t, err, client.ErrUnknown)
 		require.ErrorContains(t, err, "oarlock verify")
+		o.oldHashTime.Store(0)
+		time.Sleep(2 * checkTime)
+		require.True(t, o.isStopped(o.newServer()), "the late hash is still proof")
 	})
 }
 
