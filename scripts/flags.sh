@@ -7,7 +7,8 @@
 # the C version of a compression that the Pebble log turns off. Builds that tests start inherit this.
 lean="$("${GO:-go}" env GOFLAGS) -tags=pebblegozstd -gcflags=all=-dwarf=false -ldflags=-w"
 # The compiler is faster if it collects garbage only when it has much. Its results, and their keys in the cache, stay the same.
-lean="$lean '-toolexec=env GOGC=off GOMEMLIMIT=1GiB'"
+# The limit must well exceed its live data, which is about 1 GiB for the tests of tables and messages. Otherwise it only collects.
+lean="$lean '-toolexec=env GOGC=off GOMEMLIMIT=2GiB'"
 # These are the flags with which scripts/lib.sh compiles the library and the command.
 . scripts/overlay.sh
 export GO GOFLAGS="$lean -trimpath -buildmode=pie '-overlay=$overlay'"
