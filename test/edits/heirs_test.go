@@ -25,7 +25,7 @@ func (o *ledgerRollout) missFee() {
 }
 
 func TestHeirsWithSnapshotsOfDifferentEntriesDoNotOutvoteTheEvidence(t *testing.T) {
-	withLedger(t, 3, faultyLedgers[0], func(t *testing.T, o *ledgerRollout) {
+	withLedger(t, 3, faultyLedgers[0], func(_ *testing.T, o *ledgerRollout) {
 		o.missFee()
 		o.stop(2, false)
 		o.stop(1, false)
@@ -133,7 +133,7 @@ func TestAServerThatDivergesDoesNotStopTheHeirsThatHaveAgreedWithIt(t *testing.T
 }
 
 func TestTheReplayOfTheLastServerStopsThoseThatHadNothingToReplay(t *testing.T) {
-	withLedger(t, 3, faultyLedgers[0], func(t *testing.T, o *ledgerRollout) {
+	withLedger(t, 3, faultyLedgers[0], func(_ *testing.T, o *ledgerRollout) {
 		o.mustPay(true)
 		time.Sleep(checkTime)
 		for _, id := range o.IDs() {
