@@ -40,13 +40,24 @@ type diskServer struct {
 	options   oarlock.Options
 	databases []io.Closer
 	written   map[raft.GroupID][]string // each key is its own value
+
+	failsSyncs bool // from the next start on
 }
+
+// unsyncable is a database whose replica makes no sync point.
+type unsyncable struct{ *diskkv.Machine }
+
+func (unsyncable) SyncDurable(uint64) error { return errors.New("the test allows no sync") }
 
 func newDiskServer(t *testing.T, logKind string, random *rand.Rand) *diskServer {
 	s := &diskServer{t: t, random: random, options: testOptions(t, t.TempDir(), 1, freeAddress(t), nil), written: map[raft.GroupID][]string{}}
 	o := &s.options
 	s.dir, o.Kinds = datadir.Dir(o.Dir), map[string]oarlock.Kind{}
 	withStores(o)
+	o.Kinds["disk"] = oarlock.Kind{New: func(g oarlock.GroupInfo) (oarlock.StateMachine, error) {
+		machine, err := diskkv.Open(g.Dir, pebblestate.Options{})
+		return s.wrap(machine), err
+	}}
 	o.Settings["log.kind"], o.Settings["snapshots.log_bytes"], o.Settings["snapshots.keep_bytes"] = logKind, "16 KiB", "16 KiB"
 	o.OpenGroups = func(open func(uint64, oarlock.StateMachine, ...oarlock.ServerID) error) error {
 		if err := open(7, s.openDatabase(7), 1); err != nil {
@@ -61,6 +72,13 @@ func (s *diskServer) openDatabase(group raft.GroupID) oarlock.StateMachine {
 	machine, err := diskkv.Open(fmt.Sprint(s.dir, "-database-", group), pebblestate.Options{Share: 32})
 	require.NoError(s.t, err)
 	s.databases = append(s.databases, machine)
+	return s.wrap(machine)
+}
+
+func (s *diskServer) wrap(machine *diskkv.Machine) oarlock.StateMachine {
+	if s.failsSyncs {
+		return unsyncable{machine}
+	}
 	return machine
 }
 
@@ -254,6 +272,7 @@ func TestStartWithARefusedLogSavesEveryDatabase(t *testing.T) {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
 			s := newDiskServer(t, c.logKind, rand.New(rand.NewPCG(seed, uint64(i))))
 			c.prepare(s)
+			s.failsSyncs = true // A healthy group removes its saved state at its next sync point, which might precede Close.
 			t.Logf("the start ends with: %v", s.run(oarlock.Start, func(*oarlock.Node) {}))
 			for _, group := range diskGroups {
 				s.requireRecovered(group)
