@@ -177,9 +177,9 @@ func (p *peerReplay) conclude(check *wire.CheckRequest, own *wire.CheckReport, v
 // followsRejection reports whether a peer that has stopped with this build stops this replica too. That must not end the
 // service of a cluster that already runs the build everywhere, unless this replica has executed the entries in question.
 func (p *peerReplay) followsRejection(peer *wire.CheckReport) bool {
-	isStarting := !p.r.guard.hasServed || p.r.replay.heir.isHeir() // An heir serves before its first check.
+	isInRollout := !p.r.guard.hasServed || p.r.replay.record.Mixed
 	sharesEntries := peer.IsHeir && peer.Confirmed >= p.confirmed
-	return (isStarting || p.r.replay.record.Mixed || sharesEntries) && p.r.guard.acceptsProof()
+	return (isInRollout || sharesEntries) && p.r.guard.acceptsProof()
 }
 
 func (p *peerReplay) applyVerdict(v compare.BuildVerdict, check *wire.CheckRequest, voters []raft.Member) {
