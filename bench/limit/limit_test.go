@@ -87,7 +87,8 @@ func TestEveryProposalIsAppliedOnceAndStoredByAMajority(t *testing.T) {
 	}
 	c.serving.Wait()
 	for i, b := range c.backups {
-		if behind := c.durable[i+1] - (b.first - 1); behind > uint64(len(b.uncommitted)) {
+		// It may have more than the primary knows of, because its last acknowledgements can be in flight at Close.
+		if stored := b.first - 1 + uint64(len(b.uncommitted)); stored < c.durable[i+1] {
 			t.Errorf("backup %d lost batches: durable %d, applied %d, %d waiting", i, c.durable[i+1], b.first-1, len(b.uncommitted))
 		}
 	}
