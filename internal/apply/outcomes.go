@@ -25,6 +25,8 @@ const outcomeBytes = 4
 type Outcomes struct {
 	Next   raft.Index `msgpack:"next,omitempty"`
 	Values []byte     `msgpack:"outcomes,omitempty"` // outcomeBytes for each entry, little-endian
+	// Hashing means that a state hash delays the entries from Next on.
+	Hashing bool `msgpack:"hashing,omitempty"`
 }
 
 // At returns the outcome of any entry.

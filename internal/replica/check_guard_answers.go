@@ -40,7 +40,8 @@ type withheldAnswer struct {
 type previousPeer struct {
 	member    raft.Member // only ID and Store are set
 	askedTerm raft.Term
-	next      raft.Index // it has reported on the entries before this one
+	next      raft.Index    // it has reported on the entries before this one
+	hashingAt time.Duration // when it last reported a running state hash
 
 	// No answer waits for a peer that is behind. It has caught up if it executes the entry target before targetUntil.
 	isBehind    bool
@@ -157,6 +158,9 @@ func (h *answerHold) receive(m *raft.Message, body []byte) error {
 		return nil
 	}
 	p.next = outcomes.Next
+	if outcomes.Hashing {
+		p.hashingAt = r.now
+	}
 	switch isInTime := r.now < p.targetUntil; {
 	case p.next == 0:
 		p.isBehind = true
@@ -298,10 +302,12 @@ func (h *answerHold) reportedOutcome(entry raft.Index) apply.Outcome {
 // waitsForPeer reports whether a peer may still report on an answer. It gives up on the peers that have had their time: a minority
 // that is down or slow must not stop the writes.
 func (h *answerHold) waitsForPeer(now time.Duration, answer *withheldAnswer) (waits bool) {
-	isOverdue := now >= answer.executedAt+h.r.lag.limit()
 	for i := range h.peers {
 		if p := &h.peers[i]; !p.isBehind && p.next <= answer.Entry {
-			p.isBehind, waits = isOverdue, !isOverdue
+			// A hash does not make a peer slow: a former leader may have asked for it.
+			excusedUntil := min(p.hashingAt, answer.executedAt+h.r.checks.usualDuration())
+			p.isBehind = now >= max(answer.executedAt, excusedUntil)+h.r.lag.limit()
+			waits = waits || !p.isBehind
 		}
 	}
 	return waits

@@ -35,10 +35,10 @@ func (s *outcomeSender) isPossible() bool { return s.r.inspection.isLayer && s.r
 
 func (s *outcomeSender) isAsked() bool { return len(s.askers) > 0 }
 
-// position returns the next entry to execute, or 0 if no leader should wait for this replica.
+// position returns the next entry to execute, or 0 if no leader should wait for this replica. The leader judges delays itself.
 func (s *outcomeSender) position() raft.Index {
 	r := s.r
-	hasCaughtUp := r.hasState() && r.applied >= max(r.lag.catchUpTo, r.upgrades.storedCommit) && r.lag.err == nil
+	hasCaughtUp := r.hasState() && r.applied >= max(r.lag.catchUpTo, r.upgrades.storedCommit)
 	if !hasCaughtUp || r.closing.begun || r.quarantine.refusal != nil {
 		return 0
 	}
@@ -76,7 +76,7 @@ func (s *outcomeSender) send(outcomes apply.Outcomes) {
 }
 
 func (s *outcomeSender) tell(asker *outcomeAsker, outcomes apply.Outcomes) {
-	asker.told = outcomes.Next
+	asker.told, outcomes.Hashing = outcomes.Next, len(s.r.hashes.running) > 0
 	s.r.sendNotice(asker.member, topicOutcomes, outcomes)
 }
 

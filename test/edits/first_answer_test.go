@@ -79,7 +79,7 @@ func (o *hallRollout) prepare() []hallEvent {
 		o.happen(hallPasts)
 		time.Sleep(time.Second)
 	}
-	switch o.random.IntN(5) {
+	switch o.random.IntN(6) {
 	case 0:
 		o.t.Log("event: the other new server is down")
 		o.stop(o.otherNewServer(), o.oneIn(2))
@@ -87,10 +87,15 @@ func (o *hallRollout) prepare() []hallEvent {
 		o.t.Log("event: a hash takes much longer than the last")
 		o.oldHashTime.Store(int64(4 * time.Second))
 		o.newHashTime.Store(int64(4 * time.Second))
-		return networkAccidents // Under another leader, the old server's hash would put it too far behind.
+		return networkAccidents // Another leader could not tell the old server's hash from a hang.
 	case 2:
 		o.t.Log("event: both new servers restart, and learn late what the old one runs")
 		o.startNewServersAtOnce(o.leader(), o.otherNewServer())
+	case 3:
+		o.t.Log("event: every hash is slow")
+		o.oldHashTime.Store(int64(2 * time.Second))
+		o.newHashTime.Store(int64(2 * time.Second))
+		o.check(client.CheckNow)
 	}
 	return hallAccidents
 }
@@ -240,5 +245,25 @@ func TestAServerThatStopsBeforeItsFirstCheckKeepsTheWayBack(t *testing.T) {
 		o.restart(1, false, false)
 		time.Sleep(checkTime)
 		require.False(t, o.finishGoingBack(), "going back needs no repair")
+	})
+}
+
+func TestANextLeaderWaitsForTheHashOfThePreviousProgram(t *testing.T) {
+	withHall(t, faultyHalls[0], func(t *testing.T, o *hallRollout) {
+		o.oldHashTime.Store(int64(2 * time.Second))
+		other := o.otherNewServer()
+		var checking sync.WaitGroup
+		defer checking.Wait()
+		ctx := o.limited()
+		checking.Go(func() {
+			_, err := o.Client().Check(ctx, client.CheckNow)
+			t.Log("the check:", err) // The transfer interrupts it.
+		})
+		time.Sleep(10 * time.Millisecond)
+		o.oldHashTime.Store(0)
+		o.transferTo(other)
+		require.NoError(t, o.buy(t.Context(), ticket{IsSpecial: true}))
+		time.Sleep(checkTime)
+		o.requireTrueAnswers()
 	})
 }
