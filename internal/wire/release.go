@@ -13,7 +13,7 @@ import (
 // A running cluster mixes only with the previous release (design/upgrades.md#mixed-clusters).
 
 // Release is the release of this source code. scripts/version.sh writes it.
-const Release = "0.11.0"
+const Release = "0.12.0-dev"
 
 // PeerReleaseMin is the oldest release with which a server connects.
 const PeerReleaseMin = "0.10.0"

@@ -1,3 +1,3 @@
 """The version, in the form that pip requires. scripts/version.sh writes it."""
 
-VERSION = "0.11.0"
+VERSION = "0.12.0.dev0"
