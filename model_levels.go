@@ -3,12 +3,37 @@ package oarlock
 import (
 	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/typed"
+	"github.com/oarlock/oarlock/internal/wire"
 )
 
 // A model that gets no SetSchema runs inside another state machine, or without a server. This file chooses its level
 // (design/levels.md#a-wrapped-model).
 
-func init() { typed.ExecutesBelowLevel3 = apply.ExecutesBelowLevel3 }
+func init() { typed.LevelWithoutState = apply.LevelWithoutState }
+
+// oldLevel stands for all levels below 3, between which neither a wrapped model nor a table without a model differs.
+const oldLevel = wire.LevelReload - 1
+
+// at runs the execution of an entry. For one below level 3, it marks the call stack as a server does, because a wrapper may
+// have handed the entry to another goroutine.
+func (m *modelMachine[S, C, R]) at(entry Entry, execute func()) {
+	if mayBeOld := m.state.Level() <= oldLevel || m.assumesNoServer; mayBeOld && isOldEntry(entry) {
+		apply.AtLevel(oldLevel, execute)
+	} else {
+		execute()
+	}
+}
+
+func isOldEntry(entry Entry) bool {
+	switch {
+	case entry.Level > oldLevel:
+		return false
+	case apply.ExecutesOldEntry(entry.Index, entry.Time):
+		return true
+	}
+	// A server's call takes precedence, because a wrapper may have kept the entry until after the rise.
+	return entry.Level != 0 && apply.CallingLevel() == 0
+}
 
 // followLevel gives such a model the level at which it executes an entry.
 func (m *modelMachine[S, C, R]) followLevel(entry Entry) {
@@ -29,7 +54,7 @@ func (m *modelMachine[S, C, R]) followLevel(entry Entry) {
 
 func (m *modelMachine[S, C, R]) assumeNoServer() {
 	m.assumesNoServer = true
-	m.state.FollowLevel(typed.LevelMax)
+	m.state.FollowLevel(apply.DefaultLevel(typed.LevelMax))
 }
 
 // meetServer withdraws the assumption that there is no server. A wrapper may have filled its model before it gave it to one.
@@ -45,7 +70,9 @@ func (m *modelMachine[S, C, R]) lookForServer() {
 	if !m.assumesNoServer || !m.state.FollowsEntries() {
 		return
 	}
-	if level := apply.CallingLevel(); level != 0 && level < typed.LevelMax {
+	if level := apply.CallingLevel(); level > oldLevel {
+		m.state.FollowLevel(level)
+	} else if level != 0 {
 		m.meetServer()
 	}
 }

@@ -47,10 +47,13 @@ func (m *Model[S, C, R]) OnTimer(field string, fire func(state S, entry Entry, k
 type timedMachine[S, C, R any] struct{ *modelMachine[S, C, R] }
 
 // Apply implements StateMachine.
-func (m timedMachine[S, C, R]) Apply(entry Entry) []byte {
-	m.readyFor(entry)
-	m.expire(entry.Index, entry.Time)
-	return m.execute(entry)
+func (m timedMachine[S, C, R]) Apply(entry Entry) (result []byte) {
+	m.at(entry, func() {
+		m.readyFor(entry)
+		m.expire(entry.Index, entry.Time)
+		result = m.execute(entry)
+	})
+	return result
 }
 
 // NextDue implements statemachine.Scheduled.
@@ -58,8 +61,10 @@ func (m timedMachine[S, C, R]) NextDue() (nanos int64, ok bool) { return m.ready
 
 // Expire implements statemachine.Scheduled.
 func (m timedMachine[S, C, R]) Expire(index uint64, nanos int64) {
-	m.lookForServer()
-	m.expire(index, nanos)
+	m.at(Entry{Index: index, Time: nanos}, func() {
+		m.lookForServer()
+		m.expire(index, nanos)
+	})
 }
 
 func (m timedMachine[S, C, R]) expire(index uint64, nanos int64) {

@@ -88,7 +88,7 @@ func (a *Applier) Admit(commands []wire.Command, refusals []error) (err error) {
 	for _, c := range commands {
 		a.admitted = append(a.admitted, c.Command)
 	}
-	a.admitter.AdmitBatch(a.admitted, refusals)
+	underLevel(a.level(), func() { a.admitter.AdmitBatch(a.admitted, refusals) })
 	clear(a.admitted)
 	for i, why := range refusals {
 		switch {

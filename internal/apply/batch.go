@@ -42,7 +42,9 @@ const LogReadBytes = 1 << 20
 // waiters. Call it until done is true; every waiter then has an outcome. After an error the replica must stop.
 func (a *Applier) Execute(batch *Batch) (done bool, err error) {
 	a.recording = batch.Recording
+	openGroups.Add(1)
 	defer func() {
+		openGroups.Add(-1)
 		a.recording = nil
 		if err != nil {
 			done, err = true, a.explainNilMap(err)

@@ -59,7 +59,9 @@ func (a *Applier) runTransaction() error {
 	a.secureFeedMarks()
 	defer PinThread(a.durable)()
 	var err error
-	AtLevel(a.Rules().Level, func() { err = a.durable.ApplyDurable(a.entries, a.results, uint64(a.index), a.transaction.collect) })
+	executing(a.level(), a.entries, func() {
+		err = a.durable.ApplyDurable(a.entries, a.results, uint64(a.index), a.transaction.collect)
+	})
 	if err == nil && !a.transaction.collected {
 		err = errChangesNotCalled
 	}

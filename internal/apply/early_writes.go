@@ -78,12 +78,12 @@ func (a *Applier) findEarlyWrites() {
 // know that, as in a Python class that an application has given timers.
 func (a *Applier) expire(i raft.Index) {
 	if len(a.InactiveTables()) == 0 {
-		a.scheduled.Expire(uint64(i), a.clusterTime)
+		a.callExpire(i)
 		return
 	}
 	a.Inspect()
 	before := a.Inspection().EarlyWrites
-	a.scheduled.Expire(uint64(i), a.clusterTime)
+	a.callExpire(i)
 	a.Inspect()
 	a.early.expireCount += a.Inspection().EarlyWrites - before
 }

@@ -37,7 +37,9 @@ func ReplayForRollback(
 	if err := checkReplayApplication(machine, info.Application, info.Version); err != nil {
 		return info, err
 	}
-	a := New(context.Background(), Config{Group: info.Snapshot.Group, Machine: machine})
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	a := New(ctx, Config{Group: info.Snapshot.Group, Machine: machine})
 	a.upload.history = backupHistory(from)
 	if err := a.requireEmpty(); err != nil {
 		return info, err

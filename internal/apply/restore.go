@@ -378,9 +378,9 @@ func (a *Applier) restoreMachine(state io.Reader, rules wire.Rules, index raft.I
 	case err != nil:
 	case a.durable != nil:
 		defer PinThread(a.durable)()
-		err = panics.Private(a.durable.RestoreDurable(state, uint64(index), records))
+		underLevel(rules.Level, func() { err = panics.Private(a.durable.RestoreDurable(state, uint64(index), records)) })
 	default:
-		err = panics.Private(a.machine.Restore(state))
+		underLevel(rules.Level, func() { err = panics.Private(a.machine.Restore(state)) })
 	}
 	if err != nil {
 		return err

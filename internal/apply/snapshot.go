@@ -59,19 +59,23 @@ func (a *Applier) Capture() (*Image, error) {
 }
 
 // snapshotMachine calls the machine's Snapshot. Its errors may quote the application's data, so they are all private.
-func (a *Applier) snapshotMachine() (statemachine.Snapshot, error) {
-	state, err := a.machine.Snapshot()
+func (a *Applier) snapshotMachine() (state statemachine.Snapshot, err error) {
+	level := a.level()
+	underLevel(level, func() { state, err = a.machine.Snapshot() })
 	if err != nil || state == nil {
 		return nil, panics.Private(err)
 	}
-	return privateSnapshot{state}, nil
+	return privateSnapshot{state, level}, nil
 }
 
-type privateSnapshot struct{ statemachine.Snapshot }
+type privateSnapshot struct {
+	statemachine.Snapshot
+	level uint64
+}
 
 // WriteTo implements statemachine.Snapshot.
-func (s privateSnapshot) WriteTo(w io.Writer) (int64, error) {
-	n, err := s.Snapshot.WriteTo(w)
+func (s privateSnapshot) WriteTo(w io.Writer) (n int64, err error) {
+	underLevel(s.level, func() { n, err = s.Snapshot.WriteTo(w) })
 	return n, panics.Private(err)
 }
 

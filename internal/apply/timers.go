@@ -3,7 +3,9 @@ package apply
 import (
 	"time"
 
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine"
 )
 
 // When all servers restart, cluster time resumes from the last log entry. So while a timer is pending, the leader periodically
@@ -44,13 +46,27 @@ func (a *Applier) NextDue() (int64, bool) {
 // nextTimer returns the earliest cluster time at which an upload or a timer of the machine expires.
 func (a *Applier) nextTimer() (due int64, ok bool) {
 	if a.scheduled != nil && !a.awaitsFirstVersion() && !a.AwaitsInitialState() {
-		due, ok = a.scheduled.NextDue()
+		due, ok = a.callNextDue()
 		a.hasTimers.Store(ok)
 	}
 	if d := a.upload.expiryTime(); a.upload.ID != 0 && (!ok || d < due) {
 		return d, true
 	}
 	return due, ok
+}
+
+func (a *Applier) callNextDue() (due int64, ok bool) {
+	underLevel(a.level(), func() { due, ok = a.scheduled.NextDue() })
+	return due, ok
+}
+
+// callExpire does not mark level 3, for the reason that underLevel gives.
+func (a *Applier) callExpire(i raft.Index) {
+	if a.level() >= wire.LevelReload {
+		a.scheduled.Expire(uint64(i), a.clusterTime)
+		return
+	}
+	executeOld([]statemachine.Entry{a.lastEntry()}, func() { a.scheduled.Expire(uint64(i), a.clusterTime) })
 }
 
 // HasTimers reports whether the machine had a timer at the last call of NextDue. It is safe for concurrent use.

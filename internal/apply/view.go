@@ -39,6 +39,7 @@ type View struct {
 	machine        MachineView // nil if refusal is set
 	refusal        error
 	resultBytesMax uint32
+	level          uint64
 	changes        uint64 // WaitList.changes at the view's moment
 	users          atomic.Int64
 }
@@ -52,7 +53,7 @@ func (a *Applier) View() *View {
 	defer a.stateMu.RUnlock()
 	v := &View{
 		Index: a.Applied(), owner: a, refusal: a.queryRefusal(), resultBytesMax: a.sessions.limits.ResultBytesMax,
-		changes: a.waiting.changeCount(),
+		level: a.level(), changes: a.waiting.changeCount(),
 	}
 	if v.refusal == nil {
 		v.machine = a.viewer.View()
@@ -92,5 +93,5 @@ func (v *View) run(q []byte) ([]byte, error) {
 	if err := v.owner.ReadRefusal(); err != nil {
 		return nil, err
 	}
-	return v.owner.queryMachine(v.machine, q, v.resultBytesMax)
+	return v.owner.queryMachine(v.machine, v.level, q, v.resultBytesMax)
 }

@@ -3,6 +3,7 @@ package compat
 import (
 	"errors"
 	"fmt"
+	"iter"
 	"maps"
 	"slices"
 	"strings"
@@ -45,6 +46,11 @@ var faultyPrograms = map[string]faultyProgram{
 	"wrapped":                 programOf(oarlock.NewModel(&purse{}, (*purse).mixed)).wrapped(false),
 	"wrapped-atomic":          programOf(oarlock.NewModel(&purse{}, (*purse).mixed).Atomic()).wrapped(false),
 	"wrapped-with-a-snapshot": programOf(oarlock.NewModel(&purse{}, (*purse).mixed)).wrapped(true),
+	"emptied-map":             programOf(oarlock.NewModel(&tally{}, (*tally).spend)),
+	"timer":                   programOf(oarlock.NewModel(&purse{}, (*purse).move)).withTimer(),
+	"goroutine":               programOf(oarlock.NewModel(&purse{}, (*purse).sweepOwnTable)).onGoroutine(wholeEntry),
+	"goroutine-new-entry":     programOf(oarlock.NewModel(&purse{}, (*purse).mixed)).onGoroutine(indexAndTime),
+	"goroutine-only-command":  programOf(oarlock.NewModel(&purse{}, (*purse).stamp)).onGoroutine(termOnly),
 }
 
 func programOf[S fmt.Stringer, R any](m *oarlock.Model[S, int, R]) faultyProgram {
@@ -65,6 +71,63 @@ func (p faultyProgram) wrapped(hasSnapshot bool) faultyProgram {
 	model := p.machine
 	p.machine = func() oarlock.StateMachine { return wrapper{model()} }
 	p.hasSnapshot = hasSnapshot
+	return p
+}
+
+// A courier calls its model on another goroutine, with an entry that it has made from its own.
+type courier struct {
+	oarlock.StateMachine
+	pass func(oarlock.Entry) oarlock.Entry
+}
+
+func (c courier) Apply(e oarlock.Entry) []byte {
+	result := make(chan []byte)
+	go func() { result <- c.StateMachine.Apply(c.pass(e)) }()
+	return <-result
+}
+
+func wholeEntry(e oarlock.Entry) oarlock.Entry { return e }
+
+func indexAndTime(e oarlock.Entry) oarlock.Entry {
+	return oarlock.Entry{Index: e.Index, Time: e.Time, Command: e.Command}
+}
+
+func termOnly(e oarlock.Entry) oarlock.Entry { return oarlock.Entry{Term: e.Term, Command: e.Command} }
+
+func (p faultyProgram) onGoroutine(pass func(oarlock.Entry) oarlock.Entry) faultyProgram {
+	model := p.machine
+	p.machine = func() oarlock.StateMachine { return courier{model(), pass} }
+	return p
+}
+
+// An alarm has one timer, which its first command sets. The timer sweeps a table in a variable. Snapshots omit both, so the
+// store must have none.
+type alarm struct {
+	oarlock.StateMachine
+	due   int64
+	swept string
+}
+
+func (a *alarm) Apply(e oarlock.Entry) []byte {
+	if a.due == 0 {
+		a.due = e.Time + 1
+	}
+	return a.StateMachine.Apply(e)
+}
+
+func (a *alarm) Query([]byte) ([]byte, error) { return []byte(a.swept), nil }
+
+func (a *alarm) NextDue() (int64, bool) { return a.due, a.due != 0 && a.swept == "" }
+
+func (a *alarm) Expire(_ uint64, now int64) {
+	if due, isSet := a.NextDue(); isSet && due <= now {
+		a.swept = sweptTable(1)
+	}
+}
+
+func (p faultyProgram) withTimer() faultyProgram {
+	model := p.machine
+	p.machine = func() oarlock.StateMachine { return &alarm{StateMachine: model()} }
 	return p
 }
 
@@ -110,13 +173,35 @@ func (p *purse) drain(_ oarlock.Entry, n int) (string, error) {
 // sweep changes later rows in a loop. The loop still yields them as they were, so it revives the deleted one.
 func (p *purse) sweep(_ oarlock.Entry, n int) (string, error) {
 	p.fill(n)
-	for name, coins := range p.Coins.All() {
+	return p.sweepRows(p.Coins.All()), nil
+}
+
+func (p *purse) sweepRows(rows iter.Seq2[string, int]) string {
+	for name, coins := range rows {
 		if name == "a/1" {
 			p.Coins.Delete("a/2")
 			p.Coins.Put("b/1", -1)
 		}
 		p.Coins.Put(name, coins+1)
 	}
+	return p.String()
+}
+
+// sweptTable has the fault of sweep in a table that belongs to no model.
+func sweptTable(n int) string {
+	var own purse
+	own.fill(n)
+	return own.sweepRows(own.Coins.All())
+}
+
+func (p *purse) sweepOwnTable(_ oarlock.Entry, n int) (string, error) {
+	p.Calls++
+	return sweptTable(n), nil
+}
+
+// stamp depends on a field of the entry that its wrapper leaves out.
+func (p *purse) stamp(e oarlock.Entry, _ int) (string, error) {
+	p.Coins.Put("index", int(e.Index))
 	return p.String(), nil
 }
 
@@ -173,6 +258,21 @@ func (t *tally) count(_ oarlock.Entry, n int) (string, error) {
 	}
 	t.Counts[n%2]++
 	return t.String(), nil
+}
+
+// spend fills the map once, and then empties it.
+func (t *tally) spend(_ oarlock.Entry, _ int) (string, error) {
+	return t.spendOrFill(t.Counts == nil), nil
+}
+
+func (t *tally) spendOrFill(fills bool) string {
+	if fills {
+		t.Counts = map[int]int{0: 100}
+		t.Made++
+	} else {
+		clear(t.Counts)
+	}
+	return t.String()
 }
 
 type (

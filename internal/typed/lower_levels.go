@@ -22,11 +22,7 @@ const unannouncedLevelMin = level2
 // omitsLevelMark reports whether a state that follows entries writes the snapshots that 0.10.0 reads.
 func (s *State) omitsLevelMark() bool { return s.level < level3 }
 
-// ExecutesBelowLevel3 is apply.ExecutesBelowLevel3, which this package may not import. Package oarlock sets it.
-var ExecutesBelowLevel3 = func() bool { return false }
-
-// isBelowLevel3 asks the call stack for a table without a model, because a command may keep such a table in a variable.
-func (s *tableSet) isBelowLevel3() bool { return s.level < level3 || s.isLone && ExecutesBelowLevel3() }
+func (s *tableSet) isBelowLevel3() bool { return s.currentLevel() < level3 }
 
 // loopsYieldOldRows reports whether a loop yields rows and entries as they were at its start, even if it has deleted them.
 func (s *tableSet) loopsYieldOldRows() bool { return s.isBelowLevel3() }

@@ -11,6 +11,9 @@ const LevelOfPreviousRelease = 2
 // LevelReload is the level at whose rise a layer reloads its fields (design/levels.md).
 const LevelReload = 3
 
+// LevelUnknown applies where nothing shows the level in a server. Logs depend on it, so it never follows LevelMax.
+const LevelUnknown = 3
+
 // LevelHighShards is the level of the default group from which new shards can begin above the fencing tokens of a deleted
 // set. A server of an earlier release would try to bootstrap such a shard.
 const LevelHighShards = 3
