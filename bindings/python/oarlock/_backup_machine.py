@@ -15,7 +15,7 @@ from ._ffi._abi_backup import SourceStruct
 from ._levels import LEVEL_MAX
 from ._machine import StateMachine, declaration, pull_flags
 from ._replica import Replica
-from ._running import running
+from ._running import hosting, running
 
 
 def backup_machine(
@@ -50,15 +50,15 @@ def backup_machine(
     source.application = _abi.checked_text(application or getattr(machine, "_replicated_name", ""), "application")
     source.application_version = _abi.checked_text(application_version, "application_version")
     machine_threads.add(threading.get_ident())
-    running.is_import, running.host_level = True, min(level or LEVEL_MAX, LEVEL_MAX)  # The library refuses a higher one.
+    running.is_import = True
     try:
-        with callbacks.interruptible():
+        with hosting(min(level or LEVEL_MAX, LEVEL_MAX)), callbacks.interruptible():  # The library refuses a higher level.
             info = call_for_backup_info(callbacks.lib.backup_machine, source, path_bytes(path))
     except Error as error:
         if callbacks.abort_error is None and not callbacks.interrupted:
             raise error from (callbacks.raised[-1][1] if callbacks.raised else None)
     finally:
-        running.is_import, running.host_level = False, LEVEL_MAX
+        running.is_import = False
         machine_threads.discard(threading.get_ident())
     if callbacks.abort_error is not None:
         raise callbacks.abort_error

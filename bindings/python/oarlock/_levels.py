@@ -8,6 +8,7 @@ from __future__ import annotations
 
 LEVEL_MAX = 3  # The highest level that this package implements.
 LEVEL_RELOAD = 3  # A state is reloaded when it rises to this level. A wrapped class goes there straight from level 1.
+LEVEL_UNKNOWN = 3  # It applies where nothing shows the level in a server. Logs depend on it, so it never follows LEVEL_MAX.
 
 
 class LevelRules:

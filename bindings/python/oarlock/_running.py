@@ -8,7 +8,8 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, NamedTuple, Optional
 
-from ._levels import LEVEL_MAX, LevelRules, wrapped_rules
+from ._hosts import Host, hosts, level_on_other_thread
+from ._levels import RULES, LevelRules, wrapped_rules
 
 
 class Group(NamedTuple):
@@ -27,7 +28,7 @@ class _Running(threading.local):
     entered: tuple[tuple[int, str, str], ...] = ()  # The object's id, the kind and the name of each running method that has versions.
     mismatch: Optional[Exception] = None  # The error of an inner call whose active version this program lacks.
     # These three are for the classes inside an application's own state machine.
-    host_level = LEVEL_MAX  # The level of the group for which this thread works.
+    host_level: Optional[int] = None  # The level of the group whose state machine this thread runs.
     is_import = False  # The state machine is being written to a new backup.
     pins_hash = False  # The state machine is being checked, and tests pin Report.final.
 
@@ -41,7 +42,9 @@ class _Running(threading.local):
     @property
     def rules(self) -> LevelRules:
         """The rules for the code that this thread executes."""
-        return wrapped_rules(self.host_level) if self.group is None else self.group.rules
+        if self.group is not None:
+            return self.group.rules
+        return RULES[level_on_other_thread()] if self.host_level is None else wrapped_rules(self.host_level)
 
 
 running = _Running()
@@ -55,6 +58,20 @@ def following(group: Group) -> Iterator[None]:
         yield
     finally:
         running.group = outer
+
+
+@contextmanager
+def hosting(level: int) -> Iterator[None]:
+    """Runs a block that calls state machines without a server, as a group of that level."""
+    host, outer = Host(), running.host_level
+    host.call = 0, level
+    try:
+        running.host_level = level
+        hosts.add(host)
+        yield
+    finally:
+        hosts.discard(host)
+        running.host_level = outer
 
 
 def prefix_of(instance: object) -> Optional[str]:

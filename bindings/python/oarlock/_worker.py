@@ -24,6 +24,7 @@ from ._errors import Error, QueryError, RejectedError
 from ._failures import Explained, text_of
 from ._ffi import _abi
 from ._ffi._abi_queue import length_array
+from ._hosts import Host, hosts
 from ._kinds import Machines
 from ._machine import (
     Admitter,
@@ -51,6 +52,8 @@ SNAPSHOT_WORK = _abi.WORK_SNAPSHOT_WRITE | _abi.WORK_SNAPSHOT_RELEASE
 MAIN_WORK = _abi.WORK_ALL & ~SNAPSHOT_WORK
 # A failure of this work does not stop a replica, and is reported without a traceback.
 ONE_LINE_WORK = _abi.WORK_CREATE | _abi.WORK_DESTROY | _abi.WORK_DROP
+# Other work also has level 0 before a group's level is known, as in each new group.
+LEVEL_ZERO_WORK = _abi.WORK_APPLY | _abi.WORK_EXPIRE | _abi.WORK_RESTORE
 
 # A slow state machine returns its results after this time, so that callers get them and it does not count as hung.
 PARTIAL_SECONDS = 0.02
@@ -315,6 +318,7 @@ class Worker(threading.Thread):
     def __init__(self, server: int, machines: Machines, captures: dict[int, Any], kinds: int, name: str) -> None:
         super().__init__(name=name, daemon=True)
         self._server, self._machines, self._captures, self._kinds = server, machines.by_group, captures, kinds
+        self._host = Host()
         self._handlers: dict[int, Callable[[_abi.Work], bytes]] = {
             _abi.WORK_APPLY: self._apply,
             _abi.WORK_QUERY: self._query,
@@ -353,6 +357,7 @@ class Worker(threading.Thread):
         machine_threads.add(threading.get_ident())
         try:
             if self._kinds == MAIN_WORK:
+                hosts.add(self._host)
                 warn_of_dropped_decimal_context(inherited)
             with collecting() as marked:
                 self._work_loop(marked)
@@ -360,20 +365,24 @@ class Worker(threading.Thread):
             log.critical("a state machine thread failed; its server can no longer run the state machine", exc_info=True)
             _abi.library().work_abandon(self._server)
         finally:
+            hosts.discard(self._host)
             machine_threads.discard(threading.get_ident())
 
     def _work_loop(self, marked: set[bytes]) -> None:
         lib, work = _abi.library(), _abi.Work()
         work_next, work_done, pointer, server, kinds = lib.work_next, lib.work_done, _abi.byref(work), self._server, self._kinds
-        local = running.__dict__
+        local, host = running.__dict__, self._host
         while True:
             status = work_next(server, kinds, _abi.FOREVER, pointer)
             if status == Status.ERR_TIMEOUT:
                 continue
             if status != Status.OK or work.kind == _abi.WORK_CLOSED:
                 return
-            local["host_level"] = work.level
+            local["host_level"] = level = work.level
+            if level or work.kind & LEVEL_ZERO_WORK:
+                host.call = work.group, level
             status, data = self._execute(work, marked)
+            host.call, host.entries = None, ()
             if work_done(server, work.id, status, data, len(data)) == Status.ERR_ARGUMENT:
                 # The library rejected the response, which is a bug in this package. The work item is still open, so
                 # report it as failed.
@@ -405,6 +414,7 @@ class Worker(threading.Thread):
 
     def _apply(self, work: _abi.Work) -> bytes:
         machine, entries = self._machines[work.group], decode_entries(work)
+        self._host.entries = entries
         if work.result_bytes_max and isinstance(machine, Layer):
             machine._limit_results(work.result_bytes_max)
         if work.flags & _abi.APPLY_PARTIAL:
@@ -459,6 +469,7 @@ class Worker(threading.Thread):
         return b"" if due is None else due.to_bytes(8, sys.byteorder, signed=True)
 
     def _expire(self, work: _abi.Work) -> bytes:
+        self._host.entries = [(work.index, 0, work.time, b"")]
         self._machines[work.group].expire(work.index, work.time)
         return b""
 
@@ -483,7 +494,8 @@ class Worker(threading.Thread):
         return b""
 
     def _migrate(self, work: _abi.Work) -> bytes:
-        cast(Versioned, self._machines[work.group]).migrate(work.version, Entry(*decode_entries(work)[0]))
+        self._host.entries = entries = decode_entries(work)
+        cast(Versioned, self._machines[work.group]).migrate(work.version, Entry(*entries[0]))
         return b""
 
     def _set_schema(self, work: _abi.Work) -> bytes:

@@ -9,7 +9,9 @@ from typing import Optional
 from ._blocking import on_machine_thread
 from ._classes._snapshots import encode_level
 from ._classes._state_holder import StateHolder
-from ._levels import LEVEL_RELOAD, RULES, LevelRules, wrapped_rules
+from ._hosts import GroupFinder
+from ._levels import LEVEL_MAX, LEVEL_RELOAD, RULES, LevelRules, wrapped_rules
+from ._machine import Entry
 from ._running import running
 from ._values._schema import Schema
 
@@ -21,6 +23,10 @@ class Wrappable(StateHolder):
     _is_wrapped: bool
     _next_rules: LevelRules
     _time: int
+
+    def __init__(self) -> None:
+        StateHolder.__init__(self)
+        self._finder = GroupFinder()
 
     def _use_rules(self, rules: LevelRules, schema: Optional[Schema]) -> None:
         raise NotImplementedError
@@ -34,22 +40,51 @@ class Wrappable(StateHolder):
 
     def _become_wrapped(self) -> None:
         # Replicas first use a class at different entries, so all begin at level 1. An import has only one replica.
-        self._is_wrapped, self._next_rules = True, wrapped_rules(running.host_level if running.is_import else 0)
+        level = running.host_level if running.is_import else None
+        self._is_wrapped, self._next_rules = True, wrapped_rules(level or 0)
+
+    def _is_unattached(self) -> bool:
+        """Reports whether only other threads than a state machine's have called this Replica. At the first call on a
+        machine's thread, it notices a wrapper that passes on no schema."""
+        if self._has_server or self._is_wrapped:
+            return False
+        if not on_machine_thread():
+            return True
+        self._become_wrapped()
+        if self._next_rules is not self._group.rules:
+            schema = self._schema
+            self._use_rules(RULES[0], None)
+            self._use_rules(self._next_rules, schema)
+        return False
+
+    def _follow_group(self, level: Optional[int], keeps_state: bool = True) -> None:
+        """Gives an unattached Replica the level that its group has now. Its snapshots record none, so each call must do that."""
+        before = self._group.rules.level
+        if level is None or level == before:
+            return
+        is_used = not self._untouched or self._time != 0
+        if keeps_state and is_used and before < LEVEL_RELOAD <= level:
+            self._reload(lambda: self._switch_level(level))
+        else:
+            self._switch_level(level)
 
     def _follow_wrapper(self) -> None:
-        """Notices a state machine that passes on no schema."""
-        if not self._has_server and not self._is_wrapped and on_machine_thread():
-            self._become_wrapped()
-            if self._next_rules is not self._group.rules:
-                schema = self._schema
-                self._use_rules(RULES[0], None)
-                self._use_rules(self._next_rules, schema)
+        """Precedes a call that only reads the state."""
+        if not self._has_server and self._is_unattached():
+            self._follow_group(self._finder.level_of_read())
 
-    def _follow_wrapper_at_entry(self) -> None:
-        """Rises to the group's level. Only an entry may do that, because other calls come at different times on each replica."""
-        if not self._is_wrapped:
-            self._follow_wrapper()
-        if not self._is_wrapped or running.host_level < LEVEL_RELOAD:
+    def _follow_wrapper_at_restore(self) -> None:
+        if self._is_unattached():
+            self._follow_group(self._finder.level_of_restore(), keeps_state=False)
+
+    def _follow_wrapper_at_entry(self, entry: Entry) -> None:
+        """Rises to the group's level. For a wrapped class, only an entry may do that, because other calls come at different
+        times on each replica."""
+        if self._is_unattached():
+            is_from_feed = hasattr(entry, "chain")  # A reader's copy belongs to no group of this process.
+            self._follow_group(LEVEL_MAX if is_from_feed else self._finder.level_of_entry(entry.index, entry.time))
+            return
+        if not self._is_wrapped or running.host_level is None or running.host_level < LEVEL_RELOAD:
             return
         before, rules = self._group.rules, RULES[running.host_level]
         if not 0 < before.level < rules.level or not on_machine_thread():

@@ -1,11 +1,14 @@
 """The programs that wrote internal/compat/testdata/0.10.0/python-faults. Each meets one fault of level 2, and its log must replay
 to those faulty results for ever. If a later release refuses a program, add the option that its error names, and nothing else.
-With a directory as its argument, this file writes the stores there."""
+With a directory as its argument, this file writes the stores there. Further arguments select programs by name."""
 
+import concurrent.futures
 import contextlib
 import dataclasses
 import datetime
+import decimal
 import enum
+import io
 import json
 import math
 import shutil
@@ -432,6 +435,129 @@ def cinema() -> type:
     return Cinema
 
 
+def on_other_thread(function: Callable[..., Any], *arguments: Any) -> Any:
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        return pool.submit(function, *arguments).result()
+
+
+class Courier(Wrapper):
+    """It makes each call on another thread, where the class has the rules of level 2."""
+
+    def apply(self, entry: oarlock.Entry) -> Any:
+        return on_other_thread(super().apply, entry)
+
+    def query(self, request: bytes) -> Any:
+        return on_other_thread(super().query, request)
+
+    def snapshot(self, writer: BinaryIO) -> None:
+        on_other_thread(super().snapshot, writer)
+
+    def restore(self, reader: BinaryIO) -> None:
+        on_other_thread(super().restore, io.BytesIO(reader.read()))
+
+
+def helper_thread() -> type:
+    """A command lets another thread use a table and an object of its own. Both have the faults of level 2 there."""
+    purse = refusal()
+
+    def work(n: int) -> str:
+        own, invoices = purse(), oarlock.Table({0: Invoice(None), 1: Invoice(float(n))})
+        with contextlib.suppress(ValueError):
+            own.run(n)
+        return own.show() + repr([key for key, _ in invoices.range(by="paid", start=3.0)])
+
+    @oarlock.replicated(application="faults")
+    class Office:
+        def __init__(self) -> None:
+            self.last: str = ""
+
+        @oarlock.command
+        def run(self, n: int) -> str:
+            self.last = on_other_thread(work, n)
+            return self.last
+
+        @oarlock.query
+        def show(self) -> str:
+            return self.last
+
+    return Office
+
+
+def shared_row() -> type:
+    """Until its command ends, a change of an object under two keys reaches both rows."""
+
+    @oarlock.replicated(application="faults", atomic=True)
+    class Joint:
+        def __init__(self) -> None:
+            self.accounts: oarlock.Table[int, Account] = oarlock.Table()
+
+        @oarlock.command
+        def run(self, n: int) -> str:
+            account = self.accounts[n] = Account(n)
+            self.accounts[n + 100] = account
+            self.accounts[n].cents += 10
+            return self.show()
+
+        @oarlock.query
+        def show(self) -> str:
+            return repr([row.cents for row in self.accounts.values()])
+
+    return Joint
+
+
+def kept_context() -> type:
+    """Later commands find the decimal context that one has set."""
+
+    @oarlock.replicated(application="faults")
+    class Shares:
+        def __init__(self) -> None:
+            self.last: str = ""
+
+        @oarlock.command
+        def run(self, n: int) -> str:
+            if n == 3:
+                decimal.getcontext().prec = 4
+            self.last = str(decimal.Decimal(n) / 7)
+            return self.last
+
+        @oarlock.query
+        def show(self) -> str:
+            return self.last
+
+    return Shares
+
+
+def inner_call() -> type:
+    """At level 1, an inner call runs version 1."""
+
+    @oarlock.replicated(application="faults")
+    class Counter:
+        def __init__(self) -> None:
+            self.total: int = 0
+
+        def add_one(self) -> None:
+            self.total += 1
+
+        @oarlock.command
+        def add(self) -> None:
+            self.add_one()
+
+        @oarlock.command(replaces="add", version=2)
+        def add_ten(self) -> None:
+            self.total += 10
+
+        @oarlock.command
+        def run(self, n: int) -> int:
+            self.add()
+            return self.total
+
+        @oarlock.query
+        def show(self) -> str:
+            return repr(self.total)
+
+    return Counter
+
+
 class Program(NamedTuple):
     declare: Callable[[], type]
     previous: Optional[Callable[[], type]] = None  # The program that has made the group's schema, if that is another one.
@@ -456,6 +582,13 @@ PROGRAMS = {
     "wrapped-with-a-snapshot": Program(cinema, machine=Wrapper, covered=3),
     "wrapped-refusal": Program(refusal, machine=Wrapper),
     "wrapped-enum-order": Program(enum_order, machine=Wrapper),
+    "other-thread": Program(refusal, machine=Courier),
+    "other-thread-with-a-snapshot": Program(none_and_nan, machine=Courier, covered=3),
+    "other-thread-initial-state": Program(cinema, machine=Courier),
+    "helper-thread": Program(helper_thread),
+    "shared-row": Program(shared_row),
+    "kept-context": Program(kept_context),
+    "wrapped-inner-call": Program(inner_call, machine=Wrapper),
 }
 
 
@@ -487,14 +620,14 @@ def record_program(program: Program, live: Path, kept: Path, port: int) -> dict[
     return {"results": journal.results, "stored": stored}
 
 
-def record(to: Path, port: int = 4686) -> None:
+def record(to: Path, names: list[str], port: int = 4686) -> None:
     to.mkdir(exist_ok=True)
-    for name, program in PROGRAMS.items():
+    for name in names or PROGRAMS:
         with tempfile.TemporaryDirectory() as temporary:
-            outcome = record_program(program, Path(temporary), Path(temporary, "kept"), port)
+            outcome = record_program(PROGRAMS[name], Path(temporary), Path(temporary, "kept"), port)
             shutil.make_archive(str(to / name), "zip", Path(temporary, "kept"))
         (to / f"{name}.json").write_text(json.dumps(outcome, indent=1) + "\n")
 
 
 if __name__ == "__main__":
-    record(Path(sys.argv[1], "python-faults"))
+    record(Path(sys.argv[1], "python-faults"), sys.argv[2:])

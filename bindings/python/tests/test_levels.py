@@ -18,9 +18,9 @@ from one_replica import announce, snapshot_of
 import oarlock
 from oarlock._blocking import machine_threads
 from oarlock._classes._state_holder import StateHolder
-from oarlock._levels import LEVEL_MAX, NEWEST, RULES
+from oarlock._levels import NEWEST, RULES
 from oarlock._msgpack import unpack
-from oarlock._running import running
+from oarlock._running import hosting, running
 from oarlock.collections import Dict
 
 # The classes have these faults on purpose.
@@ -107,11 +107,10 @@ class Hotel:
 def machine_thread(level):
     """Makes this thread look like the one on which a server runs the state machine of a group."""
     machine_threads.add(threading.get_ident())
-    running.host_level = level
     try:
-        yield
+        with hosting(level):
+            yield
     finally:
-        running.host_level = LEVEL_MAX
         machine_threads.discard(threading.get_ident())
 
 

@@ -12,14 +12,14 @@ import sys
 import sysconfig
 import types
 import typing
-from collections.abc import Callable, Container, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable
 from typing import Any, Optional, Union
 
 from .._values import _attrs
 from .._values._hints import annotations_of, local_advice
 from .._values._objects import RESOURCES
 from .._values._records import Declared, DeclaredDefault, Obstacle, copied
-from .._values._types import Layout, Type, go_name, unannotated
+from .._values._types import Layout, Type, unannotated
 from ._expressions import Inferred, Scope, Untyped, evaluate, hint_of, names_in_class
 from ._refusals import Finding
 from ._source import definition_of
@@ -239,7 +239,7 @@ def layout_of(cls: Any, local: frozenset[str], known: dict[str, type], unchecked
         hint = declared.get(name, constructor.annotations.get(name))
         is_computed = isinstance(_member(cls.__mro__, name)[1], (property, functools.cached_property))
         if _attrs.caches_of(cls).get(name) and name not in constructor.attributes:  # attrs has copied the annotation of its result.
-            is_computed = name not in unchecked and f"{cls.__name__}.{name}" not in unchecked  # See former_cache_fields.
+            is_computed = name not in unchecked and f"{cls.__name__}.{name}" not in unchecked  # See FormerFields.
         if name in local:
             layout.local[name] = None if name in constructor.read else constructor.attributes.get(name, Inferred()).make
         elif not is_computed and typing.ClassVar not in (hint, typing.get_origin(hint)):
@@ -284,16 +284,6 @@ def _add_attribute(layout: Layout, name: str, hint: Any, constructor: _Construct
         layout.fields.append(Declared(name, hint, declared=_declared_default(layout.cls, name, constructor)))
     else:
         layout.fields.append(Declared(name, hint, functools.partial(copy_constant, make)))
-
-
-def former_cache_fields(types: Iterable[Type]) -> Iterator[tuple[str, Finding]]:
-    """Up to 0.10.0, an annotated cached property in a slot was a field. Yields the item that a schema then has for each."""
-    for t in types:
-        for name, function in _attrs.caches_of(t.cls).items() if t.layout else ():
-            if function and name not in t.keys and go_name(name) not in t.dropped:
-                where = f"{t.cls.__name__}.{name}"
-                problem = f"the group has the cached_property {where} as a field, so its stored values may be outdated"
-                yield f"{t.path} field={go_name(name)}", Finding(where, f'{problem}: pass dropped=["{where}"], in a release of its own')
 
 
 def stored_hashes(types: Iterable[Type]) -> list[Finding]:

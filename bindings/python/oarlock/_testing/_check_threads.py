@@ -20,6 +20,7 @@ from .._levels import LEVEL_MAX
 from .._locks import new_future
 from .._machine import Admitter, Entry, StateMachine, Typed, Versioned, _SnapshotBuffer, announce_schema, declaration, make_machine, pull_flags
 from .._report import CheckFailed, Finding, Report
+from .._running import running
 from .._worker import as_result, format_traceback
 
 RULE = "a state machine works on the threads of a server"
@@ -61,6 +62,7 @@ def _other_thread() -> Iterator[Runner]:
 
     def work() -> None:
         machine_threads.add(threading.get_ident())
+        running.host_level = LEVEL_MAX
         for call, future in iter(calls.get, None):
             try:
                 future.set_result(call())

@@ -13,9 +13,10 @@ from .. import _lifecycle
 from .._blocking import as_bytes, forbid_on_machine_thread, machine_threads
 from .._callbacks import Callbacks
 from .._ffi import _abi, _abi_testing
+from .._levels import LEVEL_MAX
 from .._machine import StateMachine, declaration, make_machine, pull_flags
 from .._report import CheckFailed, Report, decode_report, translate_option_names
-from .._running import running
+from .._running import hosting, running
 from .._status import Status
 from ._check_threads import Generate, check_threads
 
@@ -122,7 +123,7 @@ def run_checks(
     machine_threads.add(thread)
     running.pins_hash = True
     try:
-        with check.interruptible():
+        with hosting(LEVEL_MAX), check.interruptible():
             status, pointer = _abi_testing.run_check(getattr(lib, function), check.vtables, check.factories, settings)
     finally:
         running.pins_hash = False
@@ -142,7 +143,8 @@ def run_checks(
         queries = _as_generator(query or commands, "a query")
         machine_threads.add(thread)
         try:
-            return check_threads(factory, commands, queries, settings["seed"], report)
+            with hosting(LEVEL_MAX):
+                return check_threads(factory, commands, queries, settings["seed"], report)
         finally:
             machine_threads.discard(thread)
     if failed is None:
