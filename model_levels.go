@@ -14,10 +14,15 @@ func init() { typed.LevelWithoutState = apply.LevelWithoutState }
 // oldLevel stands for all levels below 3, between which neither a wrapped model nor a table without a model differs.
 const oldLevel = wire.LevelReload - 1
 
-// at runs the execution of an entry. For one below level 3, it marks the call stack as a server does, because a wrapper may
-// have handed the entry to another goroutine.
-func (m *modelMachine[S, C, R]) at(entry Entry, execute func()) {
-	if mayBeOld := m.state.Level() <= oldLevel || m.assumesNoServer; mayBeOld && isOldEntry(entry) {
+// mayBeOld spares entries of level 3 the cost of markIfOld.
+func (m *modelMachine[S, C, R]) mayBeOld() bool {
+	return m.state.Level() <= oldLevel || m.assumesNoServer
+}
+
+// markIfOld runs the execution of an entry. For one below level 3, it marks the call stack as a server does, because a wrapper
+// may have handed the entry to another goroutine.
+func (m *modelMachine[S, C, R]) markIfOld(entry Entry, execute func()) {
+	if m.mayBeOld() && isOldEntry(entry) {
 		apply.AtLevel(oldLevel, execute)
 	} else {
 		execute()

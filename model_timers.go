@@ -48,7 +48,12 @@ type timedMachine[S, C, R any] struct{ *modelMachine[S, C, R] }
 
 // Apply implements StateMachine.
 func (m timedMachine[S, C, R]) Apply(entry Entry) (result []byte) {
-	m.at(entry, func() {
+	if !m.mayBeOld() {
+		m.readyFor(entry)
+		m.expire(entry.Index, entry.Time)
+		return m.execute(entry)
+	}
+	m.markIfOld(entry, func() {
 		m.readyFor(entry)
 		m.expire(entry.Index, entry.Time)
 		result = m.execute(entry)
@@ -61,7 +66,7 @@ func (m timedMachine[S, C, R]) NextDue() (nanos int64, ok bool) { return m.ready
 
 // Expire implements statemachine.Scheduled.
 func (m timedMachine[S, C, R]) Expire(index uint64, nanos int64) {
-	m.at(Entry{Index: index, Time: nanos}, func() {
+	m.markIfOld(Entry{Index: index, Time: nanos}, func() {
 		m.lookForServer()
 		m.expire(index, nanos)
 	})
