@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"reflect"
 	"slices"
 	"strings"
 	"syscall"
@@ -139,8 +138,7 @@ func (s site) useTLS(c *config.Config) error {
 
 func (s site) useSecret(c *config.Config) error {
 	line, err := exec.CommandContext(s.ctx, s.from.oarlock, "secret").Output()
-	// The flag -release also compiles this file with a release that lacks the field.
-	reflect.ValueOf(c).Elem().FieldByName("SecretFile").SetString(s.path("secret"))
+	c.SecretFile = s.path("secret")
 	return cmp.Or(err, os.MkdirAll(s.path(""), 0o700), os.WriteFile(s.path("secret"), line, 0o600))
 }
 

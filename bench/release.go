@@ -11,8 +11,8 @@ import (
 
 // The flag -release compares with this release. internal/compat/releases.txt has its commit.
 const (
-	releaseVersion = "0.10.0"
-	releaseCommit  = "0373368d"
+	releaseVersion = "0.11.0"
+	releaseCommit  = "3d6e48b1"
 )
 
 func (b *bench) releaseCheckout() *checkout {

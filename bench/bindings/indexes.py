@@ -28,9 +28,6 @@ TURNS = 15
 WRITES = 1000  # In one turn.
 BATCH = 1000
 
-# A class with a Table is atomic by default, which 0.10.0 must be asked for.
-ATOMIC = {"atomic": True} if oarlock.__version__ == "0.10.0" else {}
-
 rng = random.Random(1)  # A second series of the same writes would change no row.
 
 Work = Callable[[], float]  # It returns the processor seconds of one turn.
@@ -162,12 +159,12 @@ def loops(replica: oarlock.Replica, name: str, count: int) -> Work:
 
 
 def indexed_shop(rows: int) -> oarlock.Replica:
-    return filled(shop_with(oarlock.Table, ["customer", "due"], **ATOMIC), rows)
+    return filled(shop_with(oarlock.Table, ["customer", "due"]), rows)
 
 
 # The last release runs these too. Each takes the number of rows.
 RELEASED_WORK: dict[str, Callable[[int], Work]] = {
-    "a write to a Table": lambda rows: writes(filled(shop_with(oarlock.Table, **ATOMIC), rows), "postpone", rows),
+    "a write to a Table": lambda rows: writes(filled(shop_with(oarlock.Table), rows), "postpone", rows),
     "a write to a Table that is not atomic": lambda rows: writes(filled(shop_with(oarlock.Table, atomic=False), rows), "postpone", rows),
     "a write to a dict": lambda rows: writes(filled(shop_with(dict), rows), "postpone", rows),
     "a write to an indexed field": lambda rows: writes(indexed_shop(rows), "postpone", rows),

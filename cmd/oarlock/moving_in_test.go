@@ -97,7 +97,9 @@ func TestCommandManagesAClusterThatSharesItsTLSPorts(t *testing.T) {
 		settings.NextProtos = []string{sharedport.ALPN}
 		conn, err := tls.Dial("tcp", o.Address, settings)
 		require.NoError(t, err)
-		from := wire.PeerIdentity{Cluster: conf.Cluster, Server: 9, Store: raft.StoreID{9}, FrameBytesMax: 8 << 20, BlockBytesMax: 4 << 20}
+		from := wire.PeerIdentity{
+			Cluster: conf.Cluster, Server: 9, Store: raft.StoreID{9}, FrameBytesMax: 8 << 20, BlockBytesMax: 4 << 20, Release: wire.Release,
+		}
 		_, err = conn.Write(wire.AppendHello(nil, wire.Hello{VersionMin: 1, VersionMax: wire.PeerVersionMax, Lane: wire.LaneControl, From: from, To: 1}))
 		require.NoError(t, err)
 		_, err = conn.Read(make([]byte, 1))

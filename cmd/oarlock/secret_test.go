@@ -191,12 +191,8 @@ func TestSecretAppearsInNoOutputAndNoFile(t *testing.T) {
 func TestPlainServersOfTheLastReleaseReachTheSecretAndRotateItWithoutAFailedWrite(t *testing.T) {
 	slowtest.Mark(t)
 	forLastRelease(t, func(t *testing.T, version string) {
-		release := releasedBinary(t, version)
-		m := &mixedCluster{testCluster: releasedCluster(t, release, 3)}
-		for id := raft.ServerID(1); id <= 3; id++ {
-			m.startAs(id, release)
-		}
-		m.awaitFinalized()
+		m := newMixedCluster(t, version, 0)
+		m.startNew(m.startOld)
 		var ofClients atomic.Pointer[secret.Secret]
 		load, kept := m.startWriters(m.connect(func(o *client.Options) {
 			o.Dial = func(ctx context.Context, address string) (net.Conn, error) {
@@ -204,7 +200,7 @@ func TestPlainServersOfTheLastReleaseReachTheSecretAndRotateItWithoutAFailedWrit
 			}
 		}))
 		// restartAll stops each server as leader, so that the clients must connect anew.
-		restartAll := func(servers, operator holder, insecure bool) {
+		restartAll := func(program string, servers, operator holder, insecure bool) {
 			conf, err := config.Load(m.path)
 			require.NoError(t, err)
 			conf.Insecure = insecure
@@ -218,7 +214,7 @@ func TestPlainServersOfTheLastReleaseReachTheSecretAndRotateItWithoutAFailedWrit
 					return nil
 				})
 				require.Zero(t, m.nodes[id].terminate())
-				m.nodes[id] = servers.start("node", m.path, formatID(id))
+				m.nodes[id] = runUntilTestEnds(t, exec.Command(program, "node", m.path, formatID(id)), servers.variable())
 				operator.run("member", "wait", m.path).succeeds(t)
 				m.awaitMoreWrites(load)
 			}
@@ -229,16 +225,16 @@ func TestPlainServersOfTheLastReleaseReachTheSecretAndRotateItWithoutAFailedWrit
 			ofClients.Store(parsed)
 		}
 		old, fresh := newHolder(t), newHolder(t)
-		restartAll(old, old, true)
+		restartAll(binary, old, old, true)
 		require.Contains(t, old.run("status", m.path).stdout, "cluster.insecure still lets anyone connect")
 		moveClients(old.token("app"))
-		restartAll(old, old, false)
+		restartAll(m.old, old, old, false) // The two releases share the secret, and the release admits the current token.
 		require.NotContains(t, old.run("status", m.path).succeeds(t), "insecure")
 		require.NotZero(t, oarlock(t, "kv", "get", "-c", m.path, "k", "--timeout", "300ms").code)
 
-		restartAll(holder{t, fresh.line + "," + old.line}, old, false)
+		restartAll(binary, holder{t, fresh.line + "," + old.line}, old, false)
 		moveClients(fresh.token("app"))
-		restartAll(fresh, fresh, false)
+		restartAll(binary, fresh, fresh, false)
 		kept()
 		old.token("app").run("member", "wait", m.path).fails(t, exitFailed, "has another secret")
 	})

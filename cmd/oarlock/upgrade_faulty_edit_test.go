@@ -7,13 +7,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
-	"github.com/oarlock/oarlock/internal/compat"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 )
 
-// counterCluster runs testdata/counter on three servers, with one shard.
+// counterCluster runs testdata/counter on three servers, with one shard. It is held at oldLevel.
 type counterCluster struct {
 	*typedCluster
 	groups []raft.GroupID // group 1 and the shard
@@ -24,11 +23,8 @@ func startCounters(t *testing.T, release, program string) *counterCluster {
 	c := &counterCluster{typedCluster: &typedCluster{
 		testCluster: releasedCluster(t, releasedBinary(t, release), 3), running: map[raft.ServerID]string{},
 	}}
-	for _, m := range c.conf.Members {
-		c.startAs(program, m.ID)
-	}
+	c.startHeldAtOldLevel(func(id raft.ServerID) { c.startAs(program, id) })
 	c.toCluster = c.connect()
-	c.awaitFinalized()
 	_, err := c.toCluster.CreateShards(testcluster.Context(t), "counters", client.ShardOptions{Kind: "counter", Count: 1})
 	require.NoError(t, err)
 	c.groups = []raft.GroupID{raft.DefaultGroup, c.loadCatalog().Map("counters").Shards[0].Group}
@@ -107,8 +103,9 @@ func TestFaultyEditKeepsTheLevelAndTheWayBackToTheLastRelease(t *testing.T) {
 					c.count()
 					c.install(s.faulty, m.ID)
 				}
+				oarlock(t, "upgrade", "release", c.path).succeeds(t)
 				c.awaitLevelBlocker(`server \d: ` + s.reason)
-				c.requireLevel(compat.Level(version))
+				c.requireLevel(oldLevel)
 
 				for _, m := range c.conf.Members {
 					c.install(old, m.ID)

@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"testing"
@@ -16,6 +15,7 @@ import (
 	"github.com/oarlock/oarlock/internal/compat"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
 )
 
 // stoppedByLevel is how the last release refuses a state or an entry of the highest level.
@@ -24,6 +24,9 @@ var stoppedByLevel = fmt.Sprintf("it needs level %d of oarlock's rules", wire.Le
 func TestServerOfTheLastReleaseStopsAtTheHighestLevelAndRepairsNothing(t *testing.T) {
 	slowtest.Mark(t)
 	forLastRelease(t, func(t *testing.T, version string) {
+		if compat.Level(version) == wire.LevelMax {
+			t.Skip("the release has the highest level")
+		}
 		for _, storage := range []string{"memory", "disk"} {
 			t.Run(storage, func(t *testing.T) {
 				t.Parallel()
@@ -62,7 +65,7 @@ func stopAtTheHighestLevel(t *testing.T, old, storage string) {
 	}
 }
 
-// oldTools runs the command of the last release against a server that has risen from that release's level.
+// oldTools runs the command of the last release against a server that has risen to the highest level.
 type oldTools struct {
 	*testCluster
 	command string
@@ -115,18 +118,17 @@ func TestCommandOfTheLastReleaseWorksAtTheHighestLevel(t *testing.T) {
 		for name, shards := range map[string]string{"one group": "", "with shards": "users"} {
 			t.Run(name, func(t *testing.T) {
 				t.Parallel()
-				oldTools{newTestCluster(t, 1), releasedBinary(t, version), shards}.workAcrossTheRise()
+				oldTools{newTestCluster(t, 1), releasedBinary(t, version), shards}.workAcrossTheRise(compat.Level(version))
 			})
 		}
 	})
 }
 
-func (o oldTools) workAcrossTheRise() {
+func (o oldTools) workAcrossTheRise(levelOfCommand uint64) {
 	t, dir := o.t, o.t.TempDir()
 	plain, history, archived := filepath.Join(dir, "plain"), filepath.Join(dir, "history"), filepath.Join(dir, "archive")
 	o.run("init", o.path).succeeds(t)
-	o.startWith(1, exec.Command(o.command, "node", o.path, "1"))
-	o.awaitFinalized()
+	o.startHeldAtOldLevel(func(id raft.ServerID) { o.startWith(id, exec.Command(o.command, "node", o.path, "1")) })
 	if o.shards != "" {
 		o.run("shards", "create", o.shards, "--count", "2").succeeds(t)
 	}
@@ -140,6 +142,7 @@ func (o oldTools) workAcrossTheRise() {
 	o.awaitArchive(archived, 1)
 
 	o.start(1)
+	o.run("upgrade", "release").succeeds(t)
 	o.awaitHighestLevel()
 	o.awaitArchive(archived, 2) // A full backup follows the rise.
 	require.Zero(t, archiver.terminate(), "%s", archiver.log)
@@ -160,7 +163,7 @@ func (o oldTools) workAcrossTheRise() {
 		o.run("backup", "--check", source).succeeds(t)
 		o.put("lost")
 		rollback := []string{"rollback", o.path, source, "--confirm", o.conf.Cluster.String()}
-		if source == plain {
+		if source == plain || levelOfCommand == wire.LevelMax {
 			o.run(rollback...).succeeds(t)
 		} else { // The command executes the entries of the key-value store itself, so it needs their level.
 			o.run(rollback...).fails(t, exitFailed, stoppedByLevel)
@@ -188,49 +191,18 @@ func TestRollbackOfAHeldGroupToAHigherLevelNamesTheRelease(t *testing.T) {
 
 		old, written := releasedBinary(t, version), ackedWrites{}
 		c := releasedCluster(t, old, 1)
-		c.startWith(1, exec.Command(old, "node", c.path, "1"))
+		c.startHeldAtOldLevel(func(id raft.ServerID) { c.startWith(id, exec.Command(old, "node", c.path, "1")) })
 		c.write(c.connect(), written, "held", 1, 10)
-		runToEnd(t, nil, old, "upgrade", "hold", c.path).succeeds(t)
 		c.start(1)
 		oarlock(t, "member", "wait", c.path).succeeds(t)
 		rollback := []string{"rollback", c.path, file, "--other-cluster"}
 		c.runConfirmed(rollback...).fails(t, exitFailed, "`oarlock upgrade release`")
 		c.requireKept(c.connect(), written)
-		c.requireLevel(compat.Level(version))
+		c.requireLevel(oldLevel)
 
 		oarlock(t, "upgrade", "release", c.path).succeeds(t)
 		c.awaitHighestLevel()
 		c.runConfirmed(rollback...).succeeds(t)
 		c.requireKept(c.connect(), restored)
 	})
-}
-
-func TestManualFinalizeOfTheLastReleaseStopsOnlyAnOperatorsFile(t *testing.T) {
-	slowtest.Mark(t)
-	t.Parallel()
-	const setting = "upgrade.manual_finalize = true"
-	old, c := releasedBinary(t, "0.10.0"), newListCluster(t, "shop", 1) // Later releases lack the setting.
-	first := runUntilTestEnds(t, exec.Command(old, c.args(1, c.settings(setting))...))
-	c.awaitReady(1) // The current command reads the file that the release has written.
-	generated, err := os.ReadFile(c.config(1))
-	require.NoError(t, err)
-	require.Contains(t, string(generated), "\nmanual_finalize = true")
-	oarlock(t, "kv", "put", "key", "kept", "-c", c.config(1)).succeeds(t)
-
-	// Either command lets a current server join.
-	for id, command := range map[string]string{"2": binary, "3": old} {
-		path := filepath.Join(t.TempDir(), "cluster.toml")
-		joined := runToEnd(t, nil, command, "join", path, id, "--from", c.members[len("1@"):], "--address", unusedAddress(t))
-		joined.succeeds(t)
-		require.NotContains(t, joined.stderr, "warning")
-		runUntilTestEnds(t, exec.Command(binary, "node", path, id)).awaitLog("data in")
-		oarlock(t, "member", "add", path, id, "--learner").succeeds(t)
-	}
-	require.Zero(t, first.terminate())
-
-	oarlock(t, c.args(1, c.settings(setting))...).fails(t, exitServerConfig, "manual_finalize", "`oarlock upgrade hold`")
-	oarlock(t, c.args(1, "--set=upgrade.manual_finalize=true")...).fails(t, exitServerConfig, "`oarlock upgrade hold`")
-	c.start(1, c.settings(""))
-	awaitHighestLevel(t, c.config(1))
-	require.Equal(t, "kept\n", oarlock(t, "kv", "get", "key", "-c", c.config(1)).succeeds(t))
 }

@@ -80,7 +80,7 @@ func (c *testCluster) connectTo(ids ...raft.ServerID) *client.Client {
 // awaitRefusal waits until the current server lists the refusal as a problem, and both servers have logged it.
 func (c *testCluster) awaitRefusal(current, outdated raft.ServerID) {
 	c.t.Helper()
-	text := wire.RefuseRelease(current, outdated, c.mustStatus(outdated).Version).Reason
+	text := wire.RefuseRelease(current, outdated, "").Reason // 0.10.0 names no release in its handshake.
 	eventually(c.t, "both servers show the refusal", func() error {
 		if problems := c.mustStatus(current).Troubles; !slices.Contains(problems, text) {
 			return fmt.Errorf("the problems are %q", problems)

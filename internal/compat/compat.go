@@ -27,7 +27,9 @@ func Level(version string) uint64 {
 		return 0
 	case "0.3.0":
 		return 1
-	default:
+	case "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0":
 		return 2
+	default:
+		return 3
 	}
 }

@@ -2,13 +2,17 @@ package compat
 
 import (
 	"archive/zip"
+	"context"
 	"encoding/json"
 	"fmt"
 	"io/fs"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -109,13 +113,23 @@ func requireContinued(s *depotServer, dir string, r recording) {
 	require.Empty(s.t, s.Status().Problems)
 }
 
-// removeStates leaves only the log and the local records, so that every group executes all its entries again.
-func removeStates(t *testing.T, dir string) {
-	for _, storage := range []string{"notes", "data/shards"} {
+// removeStates leaves only the log and the local records, so that every group executes all its entries again. From level 3, the
+// shards on disk begin at a high index, and keep their states: the log of such a shard has no first entry.
+func removeStates(t *testing.T, dir, version string) {
+	storages := []string{"notes"}
+	if Level(version) < wire.LevelHighShards {
+		storages = append(storages, "data/shards")
+	}
+	for _, storage := range storages {
 		require.DirExists(t, filepath.Join(dir, storage))
 		require.NoError(t, os.RemoveAll(filepath.Join(dir, storage)))
 	}
-	snapshots, err := fs.Glob(os.DirFS(dir), "data/snapshots/*/*.snapshot")
+	removeSnapshots(t, dir)
+}
+
+// removeSnapshots keeps only those at a high index.
+func removeSnapshots(t *testing.T, dir string) {
+	snapshots, err := fs.Glob(os.DirFS(dir), "data/snapshots/*/00000000*.snapshot")
 	require.NoError(t, err)
 	require.NotEmpty(t, snapshots)
 	for _, name := range snapshots {
@@ -134,7 +148,7 @@ func replayStores(t *testing.T, version string) {
 				t.Parallel()
 				dir, r := unpack[recording](t, version, kind)
 				if from == "the first entry" {
-					removeStates(t, dir)
+					removeStates(t, dir, version)
 				}
 				s := startDepot(t, dir, oarlock.Start)
 				require.Equal(t, r.Stored, s.state(true))
@@ -201,7 +215,7 @@ func continueFaultyModel(t *testing.T, version string) {
 			state := s.state()
 			require.NoError(t, s.Close())
 			s = startBank(t, dir, newBank(), startWith(settings{keepLevel: "false"}))
-			if kind == "bank-snapshot" {
+			if kind == "bank-snapshot" && Level(version) < 3 { // The store of 0.11.0 has no such report.
 				dismissReport(s)
 			}
 			awaitHighestLevel(t, s.Node)
@@ -328,6 +342,65 @@ func TestPointersAndMessagesOfTheReleaseAreReplayedAndRestored(t *testing.T) {
 			want.Sessions = nil
 			require.Equal(t, want, continueCustoms(t, withLastBackup(t, dir), keepingLevel(tablesIn(storage)), nil), storage)
 		}
+	})
+}
+
+func TestFillsAndRecursiveRowsOfTheReleaseAreReplayedAndRestored(t *testing.T) {
+	forRecordedReleases(t, "0.11.0", func(t *testing.T, version string) {
+		for from, storage := range map[string]string{"the snapshot": "disk", "the first entry": "memory", "the backup": "memory"} {
+			t.Run(from, func(t *testing.T) {
+				t.Parallel()
+				dir, want := unpack[orchardRecording](t, version, "orchard")
+				switch from {
+				case "the first entry":
+					removeSnapshots(t, dir)
+				case "the backup":
+					dir, want.Sessions, want.Feed = withLastBackup(t, dir), nil, nil
+				}
+				require.Equal(t, want, continueOrchard(t, dir, keepingLevel(tablesIn(storage)), want.Sessions))
+			})
+		}
+	})
+}
+
+func TestWrappedModelOfTheReleaseKeepsItsLevelInTheStoreAndTheBackup(t *testing.T) {
+	forRecordedReleases(t, "0.11.0", func(t *testing.T, version string) {
+		old, want := unpack[vaultRecording](t, version, "vault")
+		for _, dir := range []string{old, withLastBackup(t, old)} {
+			s, _ := startVault(t, dir, want.Secret)
+			require.Equal(t, want.Stored, linesOfState(s))
+			require.Equal(t, want.Results, depositAll(s, 9, 13))
+		}
+	})
+}
+
+func TestTokensOfTheReleaseStayValidOrRevoked(t *testing.T) {
+	forRecordedReleases(t, "0.11.0", func(t *testing.T, version string) {
+		dir, want := unpack[vaultRecording](t, version, "vault")
+		s, address := startVault(t, dir, want.Secret)
+		connect := func(name string) *client.Client {
+			c, err := client.New(client.Options{
+				Servers: []string{"localhost:1"}, Secret: client.Secret(want.Tokens[name]),
+				Dial: func(ctx context.Context, _ string) (net.Conn, error) {
+					return new(net.Dialer).DialContext(ctx, "tcp", address)
+				},
+			})
+			require.NoError(t, err)
+			t.Cleanup(func() { require.NoError(t, c.Close()) })
+			return c
+		}
+		state, err := connect("teller").Query(s.ctx, nil)
+		require.NoError(t, err)
+		require.Equal(t, s.state(), string(state))
+
+		thief := connect("thief")
+		testcluster.Wait(t, "the token is refused", func() bool {
+			ctx, cancel := context.WithTimeout(s.ctx, 100*time.Millisecond)
+			defer cancel()
+			_, err := thief.Query(ctx, nil)
+			require.Error(t, err)
+			return strings.Contains(err.Error(), "the token is probably revoked")
+		})
 	})
 }
 

@@ -79,7 +79,7 @@ def record(to: Path, port: int = 4685) -> None:
         machine = JournaledReplica(program(atomic=True))
         with serving(second, port, machine) as (_, visits):
             deadline = time.monotonic() + TIMEOUT
-            while sorted(machine._schema.items) != machine.schema():
+            while not any("atomic" in item for item in machine._schema.items):
                 assert time.monotonic() < deadline, "atomic commands are not activated"
                 time.sleep(0.01)
             work(visits, range(8, 16))

@@ -116,13 +116,3 @@ def print_histories() -> None:
             work(replica, name, call)
             replica.change_schema(new)
             work(replica, f"after the {name}", call)
-
-
-def serve(seed: int, path: str, server: int) -> None:
-    """Runs the first release until a line arrives, and then the second until the input ends."""
-    warnings.simplefilter("ignore")
-    releases = releases_of(seed)
-    for kind in (releases.first, releases.second):
-        replica_of(kind)
-        with oarlock.serve(kind, path, server, timeout=None):
-            sys.stdin.readline()

@@ -159,6 +159,7 @@ def record(to: Path, port: int = 4684) -> None:
             work(library, range(12, 15))
             shutil.copytree(live, kept / "log", ignore=without_reserve)
             (kept / "backup" / "data").mkdir(0o700, parents=True)
+            node.verify(TIMEOUT, dismiss=True)  # One process has run both programs, which looks like a faulty restore.
             node.backup(kept / "backup" / "data" / "restore.backup", timeout=TIMEOUT)
         shutil.copytree(live, kept / "snapshot", ignore=without_reserve)
         shutil.make_archive(str(to / "tables"), "zip", kept)

@@ -3,7 +3,6 @@
 import dataclasses
 import io
 import random
-import sys
 import zlib
 from typing import Any
 
@@ -48,9 +47,3 @@ def print_history(seed: int) -> None:
         result = replica.apply(oarlock.Entry(1, 1, 1, replica.model.methods["shuffle"].encode_call((step,), {})))
         replica.snapshot(data := io.BytesIO())
         print(result, replica.state_hash(), zlib.crc32(data.getvalue()))
-
-
-def serve(path: str, server: int) -> None:
-    """Runs a server until its input ends."""
-    with oarlock.serve(program(), path, server):
-        sys.stdin.read()

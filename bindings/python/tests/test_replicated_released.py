@@ -20,7 +20,7 @@ import pytest
 from conftest import HERE, SEED, TIMEOUT, free_ports, wait_until
 from generated_restarts import GENERATIONS, program_of
 from one_replica import announce, snapshot_of, start
-from released_attrs import releases_of, replica_of, schemas
+from released_attrs import schemas
 from released_edits import EDITS, history_of_edit
 from released_faults import CALLS, Cinema, execute, started
 from released_shop import run, serving
@@ -31,7 +31,7 @@ from test_replicated_types import Expression, Point
 import oarlock
 
 # The releases that wrote test data, and the level of their new groups.
-LEVELS = {"0.3.0": 1, "0.4.0": 2, "0.5.0": 2, "0.6.0": 2, "0.7.0": 2, "0.8.0": 2, "0.9.0": 2, "0.10.0": 2}
+LEVELS = {"0.3.0": 1, "0.4.0": 2, "0.5.0": 2, "0.6.0": 2, "0.7.0": 2, "0.8.0": 2, "0.9.0": 2, "0.10.0": 2, "0.11.0": 3}
 
 
 def since(first):
@@ -135,6 +135,17 @@ def test_atomic_commands_of_the_release_replay_and_continue(release, source, tmp
 
     recorded = json.loads((DATA / release / "atomic.json").read_text())[source]
     assert released_atomic.continued(unpacked(DATA / release / "atomic.zip", tmp_path) / source, free_ports(1)) == recorded
+
+
+@since("0.11.0")
+@pytest.mark.parametrize("kind", ["class", "wrapped"])
+@pytest.mark.parametrize("source", ["store", "backup"])
+@pytest.mark.usefixtures("keep_level")
+def test_classes_of_level_3_are_restored_and_continue(release, kind, source, tmp_path):
+    import released_garden
+
+    recorded = json.loads((DATA / release / "garden.json").read_text())[kind]
+    assert released_garden.continued(kind, unpacked(DATA / release / "garden.zip", tmp_path) / kind / source, free_ports(1)) == recorded
 
 
 def test_each_level_keeps_the_results_hashes_and_snapshots_of_its_release(release):
@@ -289,14 +300,14 @@ def test_generated_programs_restart_in_new_processes_with_the_bytes_and_hashes_o
         stored = {seed: steps[-1] for seed, steps in ours.items() if steps}
 
 
-@since("0.10.0")
-def test_generated_programs_agree_in_a_mixed_cluster(package_of_the_release, make_config, tmp_path):
+@since(list(LEVELS)[-1])
+def test_generated_programs_agree_in_a_mixed_cluster(release, package_of_the_release, make_config, tmp_path):
     config, kind = make_config(2), program_of(SEED, 0, True).kind  # Each entry needs both servers.
     config.write(path := tmp_path / "cluster.toml")
     command = [sys.executable, "-c", f"import generated_restarts as g; g.serve({SEED}, {str(path)!r}, 2)"]
     with subprocess.Popen(command, stdin=subprocess.PIPE, cwd=HERE, env={**os.environ, "PYTHONPATH": str(package_of_the_release)}):
         with oarlock.serve(kind, path, 1, timeout=TIMEOUT) as state, oarlock.Client(config) as client:
-            wait_until(lambda: client.upgrade(timeout=TIMEOUT).level == 2)
+            wait_until(lambda: client.upgrade(timeout=TIMEOUT).level == LEVELS[release])
             for step in range(4):
                 state.change(step)
                 assert not client.verify(timeout=TIMEOUT).differences
@@ -311,24 +322,6 @@ def test_commands_that_fail_half_way_and_are_not_atomic_have_the_results_bytes_a
     assert lines and lines == output_of(package_of_the_release, program).splitlines()
 
 
-@since("0.10.0")
-def test_a_class_with_a_table_is_not_atomic_in_a_mixed_cluster(package_of_the_release, make_config, tmp_path):
-    import released_transactions
-
-    config, failures = make_config(2), 0  # Each entry needs both servers.
-    config.write(path := tmp_path / "cluster.toml")
-    command = [sys.executable, "-c", f"import released_transactions as r; r.serve({str(path)!r}, 2)"]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, cwd=HERE, env={**os.environ, "PYTHONPATH": str(package_of_the_release)}):
-        with oarlock.serve(released_transactions.program(), path, 1, timeout=TIMEOUT) as library, oarlock.Client(config) as client:
-            wait_until(lambda: client.upgrade(timeout=TIMEOUT).level == 2)
-            for seed in range(20):
-                try:
-                    library.shuffle(seed)
-                except (TypeError, ValueError):
-                    failures += 1
-            assert failures and not client.verify(timeout=TIMEOUT).differences
-
-
 @pytest.mark.seeded
 @pytest.mark.parametrize("release", ["0.9.0"], indirect=True)
 def test_classes_of_attrs_gain_only_defaults_and_keep_the_results_bytes_and_hashes_of_the_release(package_of_the_release):
@@ -340,28 +333,6 @@ def test_classes_of_attrs_gain_only_defaults_and_keep_the_results_bytes_and_hash
     program = "import released_attrs as r; r.print_histories()"
     lines = output_of(HERE.parent, program, theirs).splitlines()
     assert lines and lines == output_of(package_of_the_release, program, theirs).splitlines()
-
-
-@pytest.mark.parametrize("release", ["0.9.0"], indirect=True)
-def test_a_new_field_of_attrs_is_empty_on_all_servers_of_a_mixed_cluster(package_of_the_release, make_config, tmp_path):
-    config, releases = make_config(2, "segments"), releases_of(0)  # Each entry needs both servers.
-    config.write(path := tmp_path / "cluster.toml")
-    command = [sys.executable, "-c", f"import released_attrs as r; r.serve(0, {str(path)!r}, 2)"]
-    environment = {**os.environ, "PYTHONPATH": str(package_of_the_release)}
-    with subprocess.Popen(command, stdin=subprocess.PIPE, cwd=HERE, env=environment, bufsize=0) as other, oarlock.Client(config) as client:
-        replica_of(releases.first)
-        with oarlock.serve(releases.first, path, 1, timeout=TIMEOUT) as accounts:
-            wait_until(lambda: client.upgrade(timeout=TIMEOUT).level == 2)
-            accounts.create("ada")
-            assert not client.verify(timeout=TIMEOUT).differences
-        other.stdin.write(b"\n")
-        replica_of(releases.second)
-        with pytest.warns(RuntimeWarning) as caught, oarlock.serve(releases.second, path, 1, timeout=TIMEOUT) as accounts:
-            replica = oarlock.node_of(accounts).machine
-            wait_until(lambda: any("oarlock 0.9.0" in str(each.message) for each in caught))
-            accounts.create("bob")
-            assert not client.verify(timeout=TIMEOUT).differences
-            assert {name: getattr(replica.state.accounts["ada"], name) for name in releases.empty} == releases.empty
 
 
 @pytest.mark.parametrize("release", ["0.9.0"], indirect=True)

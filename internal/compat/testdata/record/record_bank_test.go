@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -31,10 +32,20 @@ func TestRecordBank(t *testing.T) {
 	commands = append(commands, greet.Encode("hi"))
 	for _, name := range []string{"bank-log", "bank-snapshot"} {
 		dir := t.TempDir()
+		// A new cluster would refuse this model. So the group begins at level 0, and its log has each rise.
 		s := startBank(t, dir, first.New(), func(o oarlock.Options) (*oarlock.Node, error) {
-			o.Cluster, o.Settings = name, map[string]string{"log.segment_bytes": "1 MiB", "limits.session_expiry": "1000h"}
+			o.Cluster, o.Settings = name, settings{"log.segment_bytes": "1 MiB", "limits.session_expiry": "1000h", "testing.keep_level": "true"}
 			return oarlock.Create(o)
 		})
+		require.NoError(t, s.Close())
+		s = startBank(t, dir, first.New(), func(o oarlock.Options) (*oarlock.Node, error) {
+			o.Settings = settings{"testing.keep_level": "false"}
+			return oarlock.Start(o)
+		})
+		require.Eventually(t, func() bool {
+			status, err := s.Upgrade(s.ctx, oarlock.UpgradeShow)
+			return err == nil && status.Level == status.LevelMax
+		}, time.Minute, 10*time.Millisecond)
 		session, err := s.Server().OpenSession(s.ctx, 1)
 		require.NoError(t, err)
 		var calls []sessionCall

@@ -10,7 +10,6 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock"
-	"github.com/oarlock/oarlock/statemachine"
 )
 
 func TestRecordFerry(t *testing.T) {
@@ -20,12 +19,13 @@ func TestRecordFerry(t *testing.T) {
 		model := newFerryModel()
 		if isAtomic {
 			model.Atomic()
+		} else {
+			model.NotAtomic()
 		}
-		items := len(model.New().(statemachine.Typed).Schema())
 		s := startHarbor(t, dir, tablesIn("memory"), model.New())
 		require.Eventually(t, func() bool {
 			status, err := s.Upgrade(s.ctx, oarlock.UpgradeShow)
-			return err == nil && int(status.SchemaItems) == items
+			return err == nil && status.Atomic == map[bool]string{false: "off", true: "on"}[isAtomic]
 		}, time.Minute, 10*time.Millisecond)
 		session, err := s.Server().OpenSession(s.ctx, 1)
 		require.NoError(t, err)

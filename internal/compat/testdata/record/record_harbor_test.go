@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/client"
 )
 
 type (
@@ -71,6 +72,8 @@ func TestRecordHarbor(t *testing.T) {
 		copied := t.TempDir()
 		require.NoError(t, os.CopyFS(copied, os.DirFS(dir)))
 		s = startHarbor(t, copied, tablesIn(storage), model.New())
+		_, err = s.Client().Check(s.ctx, client.CheckDismiss) // One executable has run both releases, which looks like a faulty restore.
+		require.NoError(t, err)
 		_, err = s.BackupFile(s.ctx, filepath.Join(dir, "last.backup"), oarlock.BackupOptions{})
 		require.NoError(t, err)
 		require.NoError(t, s.Close())

@@ -39,8 +39,10 @@ func TestRecord(t *testing.T) {
 		for _, set := range [][2]string{{"deleted", "memory"}, {"memory", "memory"}, {"disk", "disk"}} {
 			_, err := s.CreateShards(s.ctx, set[0], oarlock.ShardOptions{Kind: set[1], Count: 2})
 			require.NoError(t, err)
+			if set[0] == "memory" { // From level 3, the next set begins above the indexes of the deleted one.
+				require.NoError(t, s.DeleteShards(s.ctx, "deleted"))
+			}
 		}
-		require.NoError(t, s.DeleteShards(s.ctx, "deleted"))
 		stopArchiver, awaitArchived := func() {}, func() (_ time.Time) { return }
 		if kind == "segments" { // Backups and archives do not depend on the log.
 			stopArchiver, awaitArchived = startArchiver(s, filepath.Join(dir, "archive"))
@@ -154,4 +156,10 @@ func writeZip(t *testing.T, dir, path string) {
 	require.NoError(t, w.AddFS(os.DirFS(dir)))
 	require.NoError(t, w.Close())
 	require.NoError(t, file.Close())
+}
+
+func writeJSON(t *testing.T, name string, recording any) {
+	text, err := json.MarshalIndent(recording, "", "\t")
+	require.NoError(t, err)
+	require.NoError(t, os.WriteFile(filepath.Join(*to, name+".json"), append(text, '\n'), 0o644))
 }
