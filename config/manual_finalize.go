@@ -18,8 +18,8 @@ func refuseManualFinalize(value string) (wrong string) {
 	if keeps, err := strconv.ParseBool(value); err == nil && !keeps {
 		return ""
 	}
-	return "is no longer a setting, because levels rise by themselves: remove it; to keep the way back, first start the " +
-		"previous release again, and run `oarlock upgrade hold` or, if that is refused, `oarlock upgrade finalize --hold`"
+	return "is no longer a setting, because levels rise by themselves: remove it; to keep the way back, first start " +
+		"the old program again, and run `oarlock upgrade hold` or, if that is refused, `oarlock upgrade finalize --hold`"
 }
 
 // wasWrittenByOarlock reports whether a line of c's file comes from a server or from `oarlock join`, and not from the operator.

@@ -147,7 +147,7 @@ func TestRightsThatListNobodyAreRefused(t *testing.T) {
 	}
 	open, err := Parse("c.toml", []byte(secure))
 	require.NoError(t, err)
-	require.NotContains(t, open.sharedSettings(), "rights.feed", "0.10.0 would see a difference")
+	require.NotContains(t, open.sharedSettings(), "rights.feed", "the key has no effect")
 	var written strings.Builder
 	require.NoError(t, open.Encode(&written))
 	_, err = Parse("c.toml", []byte(written.String()))

@@ -7,7 +7,7 @@ import "slices"
 
 // The values of Message.lastLeader that are not an Origin.Leader.
 const (
-	leaderUnreported = iota // The sender runs an older release, or an operator has accepted its store.
+	leaderUnreported = iota // An operator has accepted the sender's store, or its log is lost.
 	leaderNone              // The sender's log is empty.
 	leaderUnknown           // The sender has no origin for the term of its last entry.
 	leaderKnownMin

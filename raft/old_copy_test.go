@@ -39,7 +39,7 @@ func TestVoteOfAnOldCopyCountsOnlyInAUnanimousElection(t *testing.T) {
 		want voteWeight
 	}{
 		"a store that has reached its mark":    {logEndingAt(3, 4, knownLeader), countsAlways},
-		"an older release":                     {Message{}, countsAlways},
+		"a message without a log":              {Message{}, countsAlways},
 		"an accepted copy":                     {logEndingAt(1, 2, leaderUnreported), countsAlways},
 		"a transport that omits the entry":     {logEndingAt(0, 0, knownLeader), countsAlways},
 		"a copy":                               {logEndingAt(3, 3, knownLeader), countsIfUnanimous},

@@ -150,8 +150,7 @@ func runArchive(ctx context.Context, conf *config.Config, destination string, gr
 	}
 	var owner datadir.Owner
 	if !strings.Contains(destination, "://") {
-		wasArchived := status.Archived || status.ArchiveLagMax > 0 // 0.10.0 reports only the latter
-		if wasArchived && !isNew && isEmptyDirectory(destination) {
+		if status.Archived && !isNew && isEmptyDirectory(destination) {
 			return fmt.Errorf("%s has no archive, but the cluster was archived before: mount the archive's disk; to begin "+
 				"another archive there, pass --new once", destination)
 		}

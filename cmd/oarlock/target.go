@@ -180,7 +180,7 @@ func (t target) loadFromServers(ctx context.Context, addresses []string) (*confi
 	}
 	source := found.Source()
 	conf.Cluster = source.Cluster
-	for key, value := range node.WithoutUnusedRights(source.Settings) {
+	for key, value := range source.Settings {
 		// Skip the keys of later releases. Skip defaults too, because a retention that is set overrides that of an archive.
 		if own, unknown := conf.Value(key); unknown == nil && own != value && node.IsSharedSetting(key) {
 			if err := conf.Set(key, value); err != nil {

@@ -81,7 +81,6 @@ func (b *bootstrap) round(ctx context.Context) (wait, err error) {
 	}
 	b.sawNoCluster = true
 	for _, a := range answers {
-		// A server without NoBootstrap needs no permission. If it runs release 0.10.0, it would not understand one.
 		if needsPermission := a.List.Waiting && a.List.NoBootstrap != nil && *a.List.NoBootstrap; !needsPermission {
 			continue
 		}

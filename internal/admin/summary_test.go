@@ -3,7 +3,6 @@ package admin
 import (
 	"errors"
 	"fmt"
-	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -101,17 +100,4 @@ func TestCommandsAreAtomicOnlyIfTheyAreInEveryGroupWithASchema(t *testing.T) {
 	sum, err = SummarizeUpgrades(wire.UpgradeShow, resultsOf(on, waiting, on))
 	require.NoError(t, err)
 	require.Equal(t, waiting, sum)
-}
-
-func TestReplicasThatAnOlderLeaderComparedOnlyByResultsDoNotAgree(t *testing.T) {
-	agrees := func(replica wire.ReplicaCheck, members int) bool {
-		replica.Outcome = wire.OutcomeAgrees
-		result := wire.CheckResult{Replicas: slices.Repeat([]wire.ReplicaCheck{replica}, members)}
-		doubtResultsAlone(result.Replicas)
-		return result.Agrees()
-	}
-	require.False(t, agrees(wire.ReplicaCheck{}, 3))
-	require.True(t, agrees(wire.ReplicaCheck{}, 1))
-	require.True(t, agrees(wire.ReplicaCheck{Hashed: true}, 3))
-	require.True(t, agrees(wire.ReplicaCheck{SnapshotHash: 7}, 3))
 }

@@ -22,7 +22,7 @@ import (
 const (
 	// feedRecordName is the name of the local record that stores the feed's marks.
 	feedRecordName = "feed"
-	// A record has the second version only if it has refusals, so that release 0.10.0 can read all others.
+	// A record has the second version only if it has refusals.
 	feedRecordVersion, feedRecordVersionWithRefusals = 1, 2
 	// feedMarksMax limits the marks of a replica to 800 KB of memory. At the limit, the oldest mark is dropped, and the
 	// feed then begins after that entry.

@@ -36,7 +36,7 @@ func (a *Applier) isRefusal(result []byte) (isRefusal, undone bool) {
 // markIfRefused records an executed command for the feed, if its result is a refusal.
 func (a *Applier) markIfRefused(i raft.Index, result []byte) {
 	isRefusal, undone := a.isRefusal(result)
-	// Release 0.10.0 marks nothing, and a feed must be the same on every server.
+	// Stored records have no marks for entries of lower levels, and a feed must be the same on every server.
 	if isRefusal && a.feed.marking && a.rules.Load().Level >= wire.LevelReload {
 		a.feed.mu.Lock()
 		defer a.feed.mu.Unlock()

@@ -206,7 +206,7 @@ func (r *Reader) fetch(p position) outcome {
 // batchOutcome returns a batch's items and the next position. If the reader delivers snapshots, it cuts the batch off
 // after the first rollback, so that a snapshot comes next.
 func (r *Reader) batchOutcome(batch wire.FeedBatch, err error) outcome {
-	if !r.undone { // Servers send every command, because readers of release 0.10.0 expect that.
+	if !r.undone { // Servers send every command, as the client protocol promises.
 		batch.Items = slices.DeleteFunc(batch.Items, func(item feed.Item) bool { return item.Undone })
 	}
 	for k := 0; r.snapshots && k < len(batch.Items); k++ {

@@ -316,8 +316,7 @@ func (h *answerHold) waitsForPeer(now time.Duration, answer *withheldAnswer) (wa
 // conclude learns the members' builds from a check, and ends the dispute if the check has decided it.
 func (h *answerHold) conclude(check *wire.CheckRequest, own *wire.CheckReport, members raft.Membership) {
 	for i := range check.Reports {
-		// 0.10.0, which sends no outcomes, has no plain hash either.
-		if peer := &check.Reports[i]; peer.PlainHash != 0 && peer.Replica != own.Replica {
+		if peer := &check.Reports[i]; peer.Replica != own.Replica {
 			h.noteBuild(raft.Member{ID: peer.Replica.Server, Store: peer.Replica.Store}, peer.Build)
 		}
 	}

@@ -29,7 +29,7 @@ func (c *replayChecks) placeBuild() {
 	if !ranLast || !c.enabled {
 		c.record.Inherited, c.record.Mixed = 0, false
 	}
-	if len(builds) == 0 { // 0.10.0 keeps no list.
+	if len(builds) == 0 { // A store of 0.10.0 has no list.
 		for _, h := range c.record.Hashes {
 			if h.Build != own && h.Build != accepted && !slices.Contains(builds, h.Build) {
 				builds = append(builds, h.Build)

@@ -347,9 +347,6 @@ func (c *stateChecks) conclude(check *wire.CheckRequest) {
 	if !hasObservedState || !isCopyCurrent {
 		return
 	}
-	if report.Predecessor == 0 { // A leader of 0.10.0 drops these fields, and no comparison with the predecessor would end.
-		report.Predecessor, report.Confirmed, report.IsHeir = own.report.Predecessor, own.report.Confirmed, own.report.IsHeir
-	}
 	if check.ID.Compare(c.concluded) > 0 {
 		c.concluded, c.index = check.ID, check.Index
 		c.count++

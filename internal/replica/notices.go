@@ -16,27 +16,27 @@ type NoticeTopic byte
 
 // The topics. Their numbers are part of the protocol between servers (docs/dev/internal-formats.md).
 const (
-	topicProgramRequest NoticeTopic = 1                // no value; asks for topicProgram
-	topicProgram        NoticeTopic = 2                // a programReport
-	TopicStopped        NoticeTopic = 3                // a string: why the replica of a new member has stopped
-	topicCheck          NoticeTopic = 8                // a wire.CheckNotice
-	topicProbe          NoticeTopic = 16               // no value and no handler; sent only to convey the sender's history and application
-	topicLogQuestion    NoticeTopic = 17               // a logQuestion
-	topicLogAnswer      NoticeTopic = 18               // a logAnswer
-	topicLastBackup     NoticeTopic = 24               // a backupMark
-	TopicSurvey         NoticeTopic = wire.TopicSurvey // a wire.SurveyRequest
-	TopicReport         NoticeTopic = wire.TopicReport // a wire.SurveyResponse
-	topicCommitRequest  NoticeTopic = 34               // no value; asks the leader for topicCommit
-	topicCommit         NoticeTopic = 35               // a commitNotice
-	TopicProfile        NoticeTopic = 40               // a profiles.Notice
-	TopicBeat           NoticeTopic = 48               // a wire.Beat
-	TopicReceipt        NoticeTopic = 49               // no value; the receiver's large messages are arriving over a congested link
-	topicSuccessor      NoticeTopic = 50               // a successorNotice
-	topicTrial          NoticeTopic = 51               // a trialNotice
-	topicLineage        NoticeTopic = 52               // a lineageNotice
-	topicOldCopy        NoticeTopic = 53               // no value; the sender takes the receiver's store for an old copy
-	topicOutcomeRequest NoticeTopic = 54               // an outcomeRequest
-	topicOutcomes       NoticeTopic = 55               // an apply.Outcomes
+	topicProgramRequest NoticeTopic = 1  // no value; asks for topicProgram
+	topicProgram        NoticeTopic = 2  // a programReport
+	TopicStopped        NoticeTopic = 3  // a string: why the replica of a new member has stopped
+	topicCheck          NoticeTopic = 8  // a wire.CheckNotice
+	topicProbe          NoticeTopic = 16 // no value and no handler; sent only to convey the sender's history and application
+	topicLogQuestion    NoticeTopic = 17 // a logQuestion
+	topicLogAnswer      NoticeTopic = 18 // a logAnswer
+	topicLastBackup     NoticeTopic = 24 // a backupMark
+	TopicSurvey         NoticeTopic = 32 // a wire.SurveyRequest
+	TopicReport         NoticeTopic = 33 // a wire.SurveyResponse
+	topicCommitRequest  NoticeTopic = 34 // no value; asks the leader for topicCommit
+	topicCommit         NoticeTopic = 35 // a commitNotice
+	TopicProfile        NoticeTopic = 40 // a profiles.Notice
+	TopicBeat           NoticeTopic = 48 // a wire.Beat
+	TopicReceipt        NoticeTopic = 49 // no value; the receiver's large messages are arriving over a congested link
+	topicSuccessor      NoticeTopic = 50 // a successorNotice
+	topicTrial          NoticeTopic = 51 // a trialNotice
+	topicLineage        NoticeTopic = 52 // a lineageNotice
+	topicOldCopy        NoticeTopic = 53 // no value; the sender takes the receiver's store for an old copy
+	topicOutcomeRequest NoticeTopic = 54 // an outcomeRequest
+	topicOutcomes       NoticeTopic = 55 // an apply.Outcomes
 )
 
 // replicaNotices has the handlers that run in a turn. They get the encoded value, and return an error if it is malformed.

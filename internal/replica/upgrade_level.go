@@ -94,7 +94,7 @@ func (u *upgrades) planFirstLevel(now time.Duration, rules wire.Rules, programs 
 	}
 	if r.group.ID == raft.DefaultGroup && !u.own.Initial {
 		// An old cluster may keep all its data in other groups. Only a levelRise looks at those, before it ends the way back.
-		rules.Level = min(rules.Level, wire.LevelOfPreviousRelease)
+		rules.Level = min(rules.Level, wire.LevelWithoutRise)
 	}
 	if limit := &r.shared.levelLimit; rules.Level > 1 && !limit.allows(r.group.ID, rules.Level) {
 		if limit.mayRise.Load() && now < l.electedAt+firstLevelTimeouts*r.timeoutMax() {

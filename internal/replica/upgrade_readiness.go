@@ -150,13 +150,13 @@ func (u *upgrades) ownObstacle() obstacle {
 }
 
 // reportReadiness returns this member's part in the decision about a rise.
-func (u *upgrades) reportReadiness() *readinessReport {
+func (u *upgrades) reportReadiness() readinessReport {
 	r := u.r
 	if !u.hasHigherLevel() || r.witness.on {
-		return new(readinessReport)
+		return readinessReport{}
 	}
 	own := u.ownObstacle()
-	report := &readinessReport{Obstacle: obstacleTexts[own], EndsSoon: own >= obstacleReplaying, NeedsCheck: u.needsCheck()}
+	report := readinessReport{Obstacle: obstacleTexts[own], EndsSoon: own >= obstacleReplaying, NeedsCheck: u.needsCheck()}
 	if r.group.ID == raft.DefaultGroup && own == obstacleNone {
 		report.Obstacle = r.shared.obstacles.describeFirst()
 	}

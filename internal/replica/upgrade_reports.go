@@ -24,8 +24,6 @@ type programReport struct {
 	strictSchema []string
 	// Initial is true if this process run took part in the group's bootstrap and allows the group to take its first rules.
 	Initial bool `msgpack:"initial,omitempty"`
-	// Witnesses is always true. Servers of 0.10.0 require it.
-	Witnesses bool `msgpack:"witnesses,omitempty"`
 	// Doubted is true if the program has tables, and its replay differs from the previous program's or is not confirmed.
 	// Unlike the rest of the report, it can end during a process run.
 	Doubted bool `msgpack:"doubted,omitempty"`
@@ -41,8 +39,9 @@ type programReport struct {
 	DoubtsPanic bool `msgpack:"doubts_panic,omitempty"`
 	// Build is set if the member answers an outcomeRequest.
 	Build uint64 `msgpack:"build,omitempty"`
-	// Readiness tells whether the group may rise to the next level. It changes during a process run. 0.10.0 omits it.
-	Readiness *readinessReport `msgpack:"readiness,omitempty"`
+	// Readiness tells whether the group may rise to the next level. It changes during a process run. 0.11.0 needs the
+	// key also for a zero value.
+	Readiness readinessReport `msgpack:"readiness"`
 	// HoldsLevelZero is true if this replica has stored a levelZeroHold.
 	HoldsLevelZero bool `msgpack:"holds_level_zero,omitempty"`
 	// Application is what a witness should record. Only the answer to a witness's request has it.
@@ -77,7 +76,7 @@ type peerProgram struct {
 func (u *upgrades) ownReport(initial bool) programReport {
 	r := u.r
 	p := r.applier.Program()
-	report := programReport{VersionMin: p.VersionMin, VersionMax: p.VersionMax, Schema: p.Schema, LevelMax: p.LevelMax, Initial: initial, Witnesses: true}
+	report := programReport{VersionMin: p.VersionMin, VersionMax: p.VersionMax, Schema: p.Schema, LevelMax: p.LevelMax, Initial: initial}
 	report.Conditional, report.strictSchema = p.Conditional, p.StrictSchema
 	limit := min(statemachine.SchemaBytesMax, r.shared.options.CommandBytesMax)
 	if report.schemaBytes() > limit { // The rest may fit, as it did before the library added names.

@@ -158,11 +158,7 @@ func (u *upgrades) supportBlockers() (blockers []wire.UpgradeBlocker) {
 		if p.report != nil && r.isWitness(members[i]) {
 			version = p.report.VersionMin // A witness runs no application.
 		}
-		found := levelBlockers(active.Level+1, version, programs[i:i+1])
-		if len(found) == 0 && p.report.Readiness == nil {
-			found = []wire.UpgradeBlocker{{Server: p.id, Reason: "it runs the previous release of oarlock: upgrade it"}}
-		}
-		blockers = append(blockers, found...)
+		blockers = append(blockers, levelBlockers(active.Level+1, version, programs[i:i+1])...)
 	}
 	return blockers
 }

@@ -107,8 +107,7 @@ func wantedRules(active wire.Rules, programs []memberProgram) (wantedVersion uin
 	return wantedVersion, wantedItems
 }
 
-// isPremature reports whether an item has no effect at the group's level. Nobody waits for it, so a member with the previous
-// release of oarlock is no obstacle.
+// isPremature reports whether an item has no effect at the group's level. Nobody waits for it.
 func isPremature(item string, active wire.Rules) bool {
 	return active.Level < wire.LevelStrict && slices.Contains(wire.DefaultAtomicItems, item)
 }

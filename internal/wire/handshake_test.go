@@ -83,6 +83,7 @@ func TestHandshakeRefusesAMismatchedPeer(t *testing.T) {
 		spoil func(*Hello)
 	}{
 		{"newer versions only", RefusedVersion, func(h *Hello) { h.VersionMin, h.VersionMax = PeerVersionMax+1, PeerVersionMax+1 }},
+		{"older versions only", RefusedVersion, func(h *Hello) { h.VersionMin, h.VersionMax = 1, PeerVersionMin-1 }},
 		{"another receiver", RefusedServer, func(h *Hello) { h.To = 7 }},
 		{"another store", RefusedStore, func(h *Hello) { h.ToStore[4] = 1 }},
 		{"our own id, and no store named", RefusedServer, func(h *Hello) { h.From.Server, h.ToStore = 1, raft.StoreID{} }},
@@ -124,21 +125,22 @@ func TestServersWithTheSameIDConnectOnlyIfTheStoreIsNamed(t *testing.T) {
 }
 
 // The handshake of 0.10.0 ends before the release.
-func TestHandshakeWithoutAReleaseIsAccepted(t *testing.T) {
+func TestHandshakeWithoutAReleaseIsRefusedAsOutdated(t *testing.T) {
 	want := exampleHello()
 	want.From.Release = ""
 	head := AppendHello(nil, want)[len(PeerMagic)+FrameHeaderSize:]
 	h, err := DecodeHello(Frame{Type: FrameHello, Head: append([]byte{0x90 | helloValuesWithAddresses}, head[1:len(head)-1]...)})
 	require.NoError(t, err)
 	require.Equal(t, want, h)
-	_, err = Accept(exampleIdentity(1), h)
-	require.NoError(t, err)
+	_, refusal := Accept(exampleIdentity(1), h)
+	require.ErrorIs(t, refusal, &Refused{Code: RefusedRelease})
+	require.ErrorContains(t, refusal, "server 2 runs oarlock 0.10.0 or earlier")
 
 	head = AppendWelcome(nil, Welcome{Version: 4, From: want.From})[FrameHeaderSize:]
 	w, err := DecodeAnswer(Frame{Type: FrameWelcome, Head: append([]byte{0x90 | welcomeValuesMin}, head[1:len(head)-1]...)})
 	require.NoError(t, err)
 	require.Equal(t, want.From, w.From)
-	require.NoError(t, Agree(exampleIdentity(1), 2, raft.StoreID{}, w))
+	require.Equal(t, refusal, Agree(exampleIdentity(1), 2, raft.StoreID{}, w))
 }
 
 func TestShortHelloOfAnOldProtocolIsRefusedForItsRelease(t *testing.T) {
@@ -151,7 +153,6 @@ func TestShortHelloOfAnOldProtocolIsRefusedForItsRelease(t *testing.T) {
 	require.Equal(t, old, h)
 	_, err = Accept(exampleIdentity(1), h)
 	require.ErrorIs(t, err, &Refused{Code: RefusedRelease})
-	require.ErrorContains(t, err, "server 2 runs oarlock 0.2.0 or earlier")
 }
 
 func TestHelloOmitsAnAddressThatIsTooLong(t *testing.T) {

@@ -5,8 +5,8 @@ import "strings"
 // LevelMax is the highest level of rules that this release implements (design/upgrades.md#levels).
 const LevelMax = 3
 
-// LevelOfPreviousRelease is the highest level of PeerReleaseMin.
-const LevelOfPreviousRelease = 2
+// LevelWithoutRise is the highest level that an old, unused default group takes without waiting for the server's other groups.
+const LevelWithoutRise = 2
 
 // LevelReload is the level at whose rise a layer reloads its fields (design/levels.md).
 const LevelReload = 3
@@ -15,7 +15,7 @@ const LevelReload = 3
 const LevelUnknown = 3
 
 // LevelHighShards is the level of the default group from which new shards can begin above the fencing tokens of a deleted
-// set. A server of an earlier release would try to bootstrap such a shard.
+// set.
 const LevelHighShards = 3
 
 // Clients recognize two refusals of an upgrade by these texts, which are the same in all releases with level 2.

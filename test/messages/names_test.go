@@ -21,7 +21,7 @@ import (
 	"github.com/oarlock/oarlock/test/messages/pb"
 )
 
-// withoutNames returns a schema as 0.10.0 has it.
+// withoutNames returns a schema as 0.10.0 has stored it, or as a member reports it if the names are too large.
 func withoutNames(items []string) []string {
 	return slices.DeleteFunc(slices.Clone(items), func(item string) bool { return strings.HasPrefix(item, "name:") })
 }
@@ -67,11 +67,11 @@ func TestLeaderRejectsExactlyTheEnumValuesThatMembersDispute(t *testing.T) {
 		// The leader defines the value 1. Other releases call it differently, which must not matter.
 		active, peer := subset(1), subset(1, 2)
 		activeItems, peerItems := withColors(own, "OLD", active...), withColors(own, "NEW", peer...)
-		isChecked, isPeerOutdated := r.IntN(4) > 0, r.IntN(4) == 0
+		isChecked, lacksPeerNames := r.IntN(4) > 0, r.IntN(4) == 0
 		if !isChecked {
 			activeItems = withoutNames(own)
 		}
-		if isPeerOutdated {
+		if lacksPeerNames {
 			peerItems, peer = withoutNames(own), active
 		}
 		require.NoError(t, e.activate(activeItems))

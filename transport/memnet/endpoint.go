@@ -45,7 +45,7 @@ const (
 func (e *Endpoint) identity() wire.PeerIdentity {
 	return wire.PeerIdentity{
 		Cluster: e.local.Cluster, Server: e.local.Server, Store: e.local.Store, Run: e.local.Run,
-		FrameBytesMax: e.local.FrameBytesMax, BlockBytesMax: e.local.BlockBytesMax,
+		FrameBytesMax: e.local.FrameBytesMax, BlockBytesMax: e.local.BlockBytesMax, Release: wire.Release,
 	}
 }
 

@@ -43,7 +43,6 @@ type peerRun struct {
 	activeAt  atomic.Int64  // activeAt is when it last sent a control frame or, once refused, a handshake.
 	refusal   *wire.Refused
 	released  chan struct{} // released is closed when the run's messages need not wait any more.
-	verdict   releaseVerdict
 }
 
 func (r *peerRun) release() {
@@ -102,7 +101,7 @@ func (t *Transport) checkRun(from wire.PeerIdentity) error {
 			return r.refusal
 		}
 	}
-	return t.checkAnsweredRelease(from)
+	return nil
 }
 
 // trackRun records a connection until untrackRun, unless its run is refused. The caller holds mu.
@@ -118,14 +117,8 @@ func (t *Transport) trackRun(from wire.PeerIdentity, conn net.Conn) (*peerRun, e
 	r := findRun(s.connected, from.Run)
 	if r == nil {
 		r = &peerRun{id: from.Run, since: time.Since(t.createdAt), released: make(chan struct{})}
-		r.verdict.known = make(chan struct{})
 		s.connected = append(s.connected, r)
-	}
-	if r.verdict.refusal != nil {
-		return nil, r.verdict.refusal
-	}
-	if !t.needsQuestion(from) {
-		t.acceptRelease(from.Server, r)
+		delete(t.releaseRefusals, from.Server)
 	}
 	r.conns = append(r.conns, conn)
 	s.releaseSoleRun()
@@ -145,14 +138,14 @@ func (s *storeRuns) releaseSoleRun() {
 }
 
 // trackOutbound is trackRun for a connection that this server has dialled. It locks mu.
-func (t *Transport) trackOutbound(c *outboundConn) (*peerRun, error) {
+func (t *Transport) trackOutbound(c *outboundConn) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	r, err := t.trackRun(c.remote, c)
 	if err == nil {
 		r.markReached(c.address)
 	}
-	return r, err
+	return err
 }
 
 // untrackRun records the end of a connection.

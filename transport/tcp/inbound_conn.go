@@ -27,11 +27,6 @@ type inboundConn struct {
 	// a goroutine waits for a sync.Mutex.
 	writing  chan struct{}
 	requests chan wire.ChunkRequest // requests holds the chunk requests that wait for chunkLoop.
-
-	// Until the peer's release is accepted, messages pass through screen.
-	isScreened bool
-	held       []raft.Message
-	heldBytes  int
 }
 
 // These limits bound one call of Receive, so that early messages do not wait for a long run of later ones.
@@ -167,11 +162,6 @@ func (s *inboundConn) decodeMessage(f wire.Frame, m *raft.Message) error {
 
 // deliver calls Handler.Receive, unless the transport has been closed.
 func (s *inboundConn) deliver(messages []raft.Message) (err error) {
-	if !s.isScreened && len(messages) > 0 {
-		if messages, err = s.screen(messages); err != nil {
-			return err
-		}
-	}
 	if len(messages) == 0 || s.transport.ctx.Err() != nil {
 		return nil
 	}
@@ -189,9 +179,6 @@ func (s *inboundConn) handleChunkRequest(f wire.Frame) error {
 	}
 	if r.BytesMax < 1 || r.BytesMax > transport.ChunkBytesMax {
 		return fmt.Errorf("%w: request for a chunk of %d bytes, but the maximum is %d", wire.ErrMalformed, r.BytesMax, transport.ChunkBytesMax)
-	}
-	if err := s.awaitVerdict(); err != nil {
-		return err
 	}
 	select {
 	case s.requests <- r:

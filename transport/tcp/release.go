@@ -13,8 +13,7 @@ import (
 // Two servers whose releases are too far apart do not connect (design/upgrades.md#mixed-clusters). This file turns their
 // failing handshakes into one lasting problem.
 
-// releaseHandler is implemented by the handler of a server. With any other handler, a peer is not asked for its release,
-// because it would not answer.
+// releaseHandler is implemented by the handler of a server.
 type releaseHandler interface {
 	// ReleaseRefused is called when the connections with a peer begin to be refused for a release, and with nil when that ends.
 	ReleaseRefused(peer raft.ServerID, problem error)
@@ -22,17 +21,16 @@ type releaseHandler interface {
 
 // releaseRefusal is the latest refusal between this server and a peer.
 type releaseRefusal struct {
-	peer wire.PeerIdentity // Only Server is set if the peer has sent the refusal.
-	err  *wire.Refused
-	at   time.Time
+	err *wire.Refused
+	at  time.Time
 }
 
 // noteReleaseRefusal records the error of a handshake, if a release is its reason. It locks mu.
-func (t *Transport) noteReleaseRefusal(peer wire.PeerIdentity, err error) {
+func (t *Transport) noteReleaseRefusal(peer raft.ServerID, err error) {
 	if refused, ok := errors.AsType[*wire.Refused](err); ok && refused.Code == wire.RefusedRelease {
 		t.mu.Lock()
 		defer t.mu.Unlock()
-		t.releaseRefusals[peer.Server] = releaseRefusal{peer, refused, time.Now()}
+		t.releaseRefusals[peer] = releaseRefusal{refused, time.Now()}
 	}
 }
 
