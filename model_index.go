@@ -50,11 +50,11 @@ func (x *Index[I, K, V]) indexerFor(*Table[K, V]) *typed.Indexer { return x.inde
 
 // Of selects all entries of the index: pairs of a key in the index and a key in the table, sorted by both.
 func (x *Index[I, K, V]) Of(table *Table[K, V]) Range[I, K] {
-	return Range[I, K](typed.IndexRange[I]((*typed.Table[K, V])(table), x.indexer))
+	return Range[I, K](table.open().IndexRange(x.indexer))
 }
 
 // Find yields the keys of the rows that have the given key in the index, in the table's order. The loop may change the
 // table, and skips the rows that no longer have that key.
 func (x *Index[I, K, V]) Find(table *Table[K, V], key I) iter.Seq[K] {
-	return typed.Range[I, K](x.Of(table)).Find(key)
+	return typed.Find[I, K](typed.Range(x.Of(table)), key)
 }

@@ -2,6 +2,7 @@ package oarlock
 
 import (
 	"iter"
+	"reflect"
 
 	"github.com/oarlock/oarlock/internal/typed"
 )
@@ -19,7 +20,7 @@ import (
 type Table[K comparable, V any] typed.Table[K, V]
 
 // Get returns a copy of the row with the given key. If there is none, it returns the zero value and false.
-func (t *Table[K, V]) Get(key K) (row V, found bool) { return (*typed.Table[K, V])(t).Get(key) }
+func (t *Table[K, V]) Get(key K) (row V, found bool) { return typed.Get[K, V](t.open(), key) }
 
 // Put stores a copy of row, in place of any row with the same key.
 //
@@ -27,19 +28,21 @@ func (t *Table[K, V]) Get(key K) (row V, found bool) { return (*typed.Table[K, V
 // field 16 MiB, if a recursive row exceeds 100 levels or a million nested values, or if a protobuf message has unknown fields,
 // extensions or new text that is not UTF-8. The command then ends there, and its caller gets a *Refused. Its earlier changes
 // stay, unless the model is atomic.
-func (t *Table[K, V]) Put(key K, row V) { (*typed.Table[K, V])(t).Put(key, row) }
+func (t *Table[K, V]) Put(key K, row V) {
+	t.open().Put(reflect.ValueOf(&key).Elem(), reflect.ValueOf(&row).Elem())
+}
 
 // Delete removes the row with the given key, and reports whether there was one.
-func (t *Table[K, V]) Delete(key K) bool { return (*typed.Table[K, V])(t).Delete(key) }
+func (t *Table[K, V]) Delete(key K) bool { return t.open().Delete(reflect.ValueOf(&key).Elem()) }
 
 // Len returns the number of rows, in constant time.
-func (t *Table[K, V]) Len() int { return (*typed.Table[K, V])(t).Len() }
+func (t *Table[K, V]) Len() int { return t.open().Len() }
 
 // Clear removes all rows, in constant time.
-func (t *Table[K, V]) Clear() { (*typed.Table[K, V])(t).Clear() }
+func (t *Table[K, V]) Clear() { t.open().Clear() }
 
 // Active reports whether the table can store rows. A new table becomes active at the same entry on all servers.
-func (t *Table[K, V]) Active() bool { return (*typed.Table[K, V])(t).Active() }
+func (t *Table[K, V]) Active() bool { return t.open().Active() }
 
 // All yields the rows in key order. As with a map, the loop may change the table: it gets each row once, with its current
 // value, and skips the rows that it has deleted. It does not get new keys.
@@ -73,27 +76,28 @@ type Page[K comparable, V any] struct {
 // Commands may run between two pages. A row that keeps its place in the range appears exactly once. A cursor is text that is safe
 // in a URL. It is not secret: it holds the next row's keys. Page fails if the cursor is malformed, or if rowsMax is less than 1.
 func (t *Table[K, V]) Page(of interface{ selection() *typed.Selection }, cursor string, rowsMax int) (page Page[K, V], err error) {
-	var selection *typed.Selection
-	if of != nil {
-		selection = of.selection()
+	if of == nil {
+		of = t.whole()
 	}
-	page.Keys, page.Rows, page.Next, err = (*typed.Table[K, V])(t).Page(selection, cursor, rowsMax)
+	page.Next, err = t.open().Page(of.selection(), cursor, rowsMax, reflect.ValueOf(&page.Keys).Elem(), reflect.ValueOf(&page.Rows).Elem())
 	return page, err
 }
 
-func (t *Table[K, V]) whole() Range[K, V] { return Range[K, V]((*typed.Table[K, V])(t).Range()) }
+func (t *Table[K, V]) open() *typed.OpenTable { return (*typed.Table[K, V])(t).Open() }
+
+func (t *Table[K, V]) whole() Range[K, V] { return Range[K, V](t.open().Range()) }
 
 // A Range selects rows of a table, or entries of an index, for a loop. Like its table, it is valid only while the model
 // runs your function.
-type Range[K comparable, V any] typed.Range[K, V]
+type Range[K comparable, V any] typed.Range
 
-func (r Range[K, V]) selection() *typed.Selection { return typed.Range[K, V](r).Selection() }
+func (r Range[K, V]) selection() *typed.Selection { return typed.Select[K, V](typed.Range(r)) }
 
 // Prefix selects the keys that equal key in the given number of leading fields, in place of an earlier prefix. It compares
 // whole fields; for the beginning of a string, use StartsWith. A key that is not a struct has one field. Prefix panics if the
 // key has fewer fields. Over a table's whole string key it could select only one row, so it fails there, as Put does.
 func (r Range[K, V]) Prefix(key K, fields int) Range[K, V] {
-	return Range[K, V](typed.Range[K, V](r).Prefix(key, fields))
+	return Range[K, V](typed.Range(r).Prefix(reflect.ValueOf(&key).Elem(), fields))
 }
 
 // StartsWith is like Prefix, but the last of the fields is a string, which need only begin with that of key. It panics if
@@ -101,15 +105,15 @@ func (r Range[K, V]) Prefix(key K, fields int) Range[K, V] {
 //
 // An index keeps only the first 65,504 bytes of a string that it shortens, so a longer beginning does not find that string.
 func (r Range[K, V]) StartsWith(key K, fields int) Range[K, V] {
-	return Range[K, V](typed.Range[K, V](r).StartsWith(key, fields))
+	return Range[K, V](typed.Range(r).StartsWith(reflect.ValueOf(&key).Elem(), fields))
 }
 
 // Backward selects the descending order.
-func (r Range[K, V]) Backward() Range[K, V] { return Range[K, V](typed.Range[K, V](r).Backward()) }
+func (r Range[K, V]) Backward() Range[K, V] { return Range[K, V](typed.Range(r).Backward()) }
 
 // All yields the range. The loop may change the table, as in Table.All. In an index it yields only current entries. A row
 // that moves within the range before its turn still comes: at its new place, or at its old one if that is later.
-func (r Range[K, V]) All() iter.Seq2[K, V] { return typed.Range[K, V](r).Scan(nil) }
+func (r Range[K, V]) All() iter.Seq2[K, V] { return typed.Scan[K, V](typed.Range(r), nil) }
 
 // From is like All, but skips the keys that come before first in the range's order.
-func (r Range[K, V]) From(first K) iter.Seq2[K, V] { return typed.Range[K, V](r).Scan(&first) }
+func (r Range[K, V]) From(first K) iter.Seq2[K, V] { return typed.Scan[K, V](typed.Range(r), &first) }

@@ -97,7 +97,7 @@ func TestRiseKeepsTheRowsAndTheMarkedTopics(t *testing.T) {
 	s, store := newGuestbook(t), new(countingStore)
 	s.SetRowStore(store)
 	require.NoError(t, s.UseTables(true, func() error {
-		s.Modify().(*guestbook).Rows.Put(1, 2)
+		s.Modify().(*guestbook).Rows.Open().Put(reflect.ValueOf(1), reflect.ValueOf(new(2)).Elem())
 		return nil
 	}))
 	(*topics.Set)(s.Topics()).Begin()
@@ -107,7 +107,7 @@ func TestRiseKeepsTheRowsAndTheMarkedTopics(t *testing.T) {
 
 	keys, _ := (*topics.Set)(s.Topics()).End()
 	require.Equal(t, []topics.Key{topics.KeyOf("before"), topics.KeyOf("after")}, keys)
-	require.Equal(t, 1, s.Read().(*guestbook).Rows.Len())
+	require.Equal(t, 1, s.Read().(*guestbook).Rows.Open().Len())
 	require.Zero(t, store.trees)
 }
 

@@ -91,7 +91,7 @@ func TestShortcutsDecodeWhatReflectionDecodes(t *testing.T) {
 
 func TestGeneratedFieldsHaveShortcuts(t *testing.T) {
 	var without []string
-	for _, f := range new(Table[int, *pb.Kinds]).open().codec.root.elem.listed {
+	for _, f := range new(Table[int, *pb.Kinds]).Open().codec.root.elem.listed {
 		if f.inRow.shortcut.node == nil {
 			without = append(without, string(f.proto.descriptor.Name()))
 		}
@@ -113,17 +113,18 @@ func (r *ring) UnmarshalBinary(data []byte) error {
 }
 
 func TestDecodingMethodGetsANewVariableForEachRow(t *testing.T) {
-	var table Table[int, struct{ Ring ring }]
-	table.Put(1, struct{ Ring ring }{ring{value: 1}})
-	table.Put(2, struct{ Ring ring }{ring{value: 2}})
-	first, _ := table.Get(1)
-	second, _ := table.Get(2)
+	type row struct{ Ring ring }
+	table := new(Table[int, row]).Open()
+	table.Put(reflect.ValueOf(1), reflect.ValueOf(&row{ring{value: 1}}).Elem())
+	table.Put(reflect.ValueOf(2), reflect.ValueOf(&row{ring{value: 2}}).Elem())
+	first, _ := Get[int, row](table, 1)
+	second, _ := Get[int, row](table, 2)
 	require.Equal(t, []byte{1, 2}, []byte{first.Ring.self.value, second.Ring.self.value})
 }
 
 func TestRestoreRefusesARowThatWouldOverflowTheStack(t *testing.T) {
 	type list []list
-	codec := new(Table[int, list]).open().codec
+	codec := new(Table[int, list]).Open().codec
 	nested := func(depth int) []byte { return append(bytes.Repeat([]byte{0x91}, depth-1), 0x90) }
 	require.ErrorIs(t, codec.add(nil, nested(1<<24)), errTooDeep)
 	require.NoError(t, codec.add(nil, nested(storedNestingMax)))

@@ -17,7 +17,7 @@ import (
 // defaultResultBytesMax serves where no server has passed its limit.
 const defaultResultBytesMax = 2 << 20
 
-// A Selection is a Range without its types. Pages use reflection, because generic code is compiled again for each type of table.
+// A Selection is a Range with the types of its keys.
 type Selection struct {
 	table   *table
 	indexer *Indexer
@@ -25,8 +25,8 @@ type Selection struct {
 	entry   reflect.Type // a struct with an entry's keys, of which the last is that of the table
 }
 
-// Selection returns the whole range.
-func (r Range[K, V]) Selection() *Selection {
+// Select returns the whole range.
+func Select[K comparable, V any](r Range) *Selection {
 	entry := reflect.TypeFor[struct{ InTable K }]()
 	if r.indexer != nil {
 		entry = reflect.TypeFor[struct {
@@ -34,7 +34,7 @@ func (r Range[K, V]) Selection() *Selection {
 			InTable V
 		}]()
 	}
-	return &Selection{table: r.table, indexer: r.indexer, span: r.span(nil), entry: entry}
+	return &Selection{table: r.table, indexer: r.indexer, span: r.span(reflect.Value{}), entry: entry}
 }
 
 // A position is an entry of a selection (design/tables.md#pages).
@@ -86,17 +86,8 @@ func (s *Selection) each(first position, yield func(position) bool) {
 	}
 }
 
-// Page implements oarlock.Table.Page. s may be nil.
-func (t *Table[K, V]) Page(s *Selection, cursor string, rowsMax int) (keys []K, found []V, next string, err error) {
-	if s == nil {
-		s = t.Range().Selection()
-	}
-	next, err = t.open().page(s, cursor, rowsMax, reflect.ValueOf(&keys).Elem(), reflect.ValueOf(&found).Elem())
-	return keys, found, next, err
-}
-
-// page appends to the slices keys and found.
-func (t *table) page(s *Selection, cursor string, rowsMax int, keys, found reflect.Value) (next string, err error) {
+// Page implements oarlock.Table.Page. It appends to the slices keys and found.
+func (t *table) Page(s *Selection, cursor string, rowsMax int, keys, found reflect.Value) (next string, err error) {
 	entry := reflect.New(s.entry).Elem()
 	first, err := s.begin(t, cursor, rowsMax, entry)
 	if err != nil {

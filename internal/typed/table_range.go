@@ -10,8 +10,9 @@ import (
 	"github.com/oarlock/oarlock/internal/rows"
 )
 
-// Range is the underlying type of oarlock.Range, which documents its methods. For an index, V is the type of the table's key.
-type Range[K comparable, V any] struct {
+// Range is the underlying type of oarlock.Range, which documents the calls. For an index, the V of those calls is the type of
+// the table's key.
+type Range struct {
 	table    *table
 	indexer  *Indexer // nil for the rows
 	prefix   []byte
@@ -19,14 +20,12 @@ type Range[K comparable, V any] struct {
 }
 
 // Range selects all rows.
-func (t *Table[K, V]) Range() Range[K, V] { return Range[K, V]{table: t.open()} }
+func (t *table) Range() Range { return Range{table: t} }
 
 // IndexRange selects all entries of an index.
-func IndexRange[I, K comparable, V any](of *Table[K, V], x *Indexer) Range[I, K] {
-	return Range[I, K]{table: of.open(), indexer: x}
-}
+func (t *table) IndexRange(x *Indexer) Range { return Range{table: t, indexer: x} }
 
-func (r Range[K, V]) appendKey(out []byte, key reflect.Value) []byte {
+func (r Range) appendKey(out []byte, key reflect.Value) []byte {
 	if r.indexer != nil {
 		return rows.AppendIndexKey(out, key)
 	}
@@ -34,9 +33,9 @@ func (r Range[K, V]) appendKey(out []byte, key reflect.Value) []byte {
 }
 
 // Prefix implements oarlock.Range.Prefix.
-func (r Range[K, V]) Prefix(key K, fields int) Range[K, V] {
+func (r Range) Prefix(key reflect.Value, fields int) Range {
 	r.prefix, _ = r.encodeFields("Prefix", key, fields)
-	if r.indexer == nil && fields > 0 && reflect.TypeFor[K]().Kind() == reflect.String {
+	if r.indexer == nil && fields > 0 && key.Kind() == reflect.String {
 		r.table.refusePrefixOfString()
 	}
 	return r
@@ -50,18 +49,17 @@ func (t *table) refusePrefixOfString() {
 }
 
 // StartsWith implements oarlock.Range.StartsWith.
-func (r Range[K, V]) StartsWith(key K, fields int) Range[K, V] {
+func (r Range) StartsWith(key reflect.Value, fields int) Range {
 	encoded, last := r.encodeFields("StartsWith", key, fields)
 	if last != reflect.String {
-		panic(fmt.Sprintf("oarlock: StartsWith: got %d fields of a key of the type %T, which do not end with a string; use Prefix", fields, key))
+		panic(fmt.Sprintf("oarlock: StartsWith: got %d fields of a key of the type %s, which do not end with a string; use Prefix", fields, key.Type()))
 	}
 	r.prefix = rows.OpenString(encoded)
 	return r
 }
 
 // encodeFields returns the leading fields of a key, and the kind of the last of them.
-func (r Range[K, V]) encodeFields(method string, key K, fields int) (encoded []byte, last reflect.Kind) {
-	whole := reflect.ValueOf(&key).Elem()
+func (r Range) encodeFields(method string, whole reflect.Value, fields int) (encoded []byte, last reflect.Kind) {
 	count, part := 1, func(int) reflect.Value { return whole }
 	if whole.Kind() == reflect.Struct && whole.Type() != timeType {
 		count, part = whole.NumField(), whole.Field
@@ -76,27 +74,27 @@ func (r Range[K, V]) encodeFields(method string, key K, fields int) (encoded []b
 }
 
 // Backward implements oarlock.Range.Backward.
-func (r Range[K, V]) Backward() Range[K, V] {
+func (r Range) Backward() Range {
 	r.backward = true
 	return r
 }
 
 // Find yields the values that have the given key.
-func (r Range[K, V]) Find(key K) iter.Seq[V] {
+func Find[K comparable, V any](r Range, key K) iter.Seq[V] {
 	r.prefix = r.appendKey(nil, reflect.ValueOf(&key).Elem())
 	return func(yield func(V) bool) {
-		r.each(nil, func(_ K, value V) bool { return yield(value) })
+		each(r, nil, func(_ K, value V) bool { return yield(value) })
 	}
 }
 
-// span returns the encoded keys of the range from a key on. No encoded key is a prefix of another, so the entries that
-// begin with one are exactly those that have it.
-func (r Range[K, V]) span(first *K) rows.Span {
+// span returns the encoded keys of the range from a key on, or all if first is the zero Value. No encoded key is a prefix of
+// another, so the entries that begin with one are exactly those that have it.
+func (r Range) span(first reflect.Value) rows.Span {
 	span := rows.Span{From: r.prefix, To: rows.After(r.prefix), Backward: r.backward}
-	if first == nil {
+	if !first.IsValid() {
 		return span
 	}
-	return spanFrom(span, r.appendKey(nil, reflect.ValueOf(first).Elem()))
+	return spanFrom(span, r.appendKey(nil, first))
 }
 
 // spanFrom returns the part of a span that begins, in its direction, at the entries with a key.
@@ -115,17 +113,17 @@ func spanFrom(span rows.Span, key []byte) rows.Span {
 func isBefore(key, end []byte) bool { return end == nil || bytes.Compare(key, end) < 0 }
 
 // Scan yields the range from a key on, or all of it if first is nil.
-func (r Range[K, V]) Scan(first *K) iter.Seq2[K, V] {
-	return func(yield func(K, V) bool) { r.each(first, yield) }
+func Scan[K comparable, V any](r Range, first *K) iter.Seq2[K, V] {
+	return func(yield func(K, V) bool) { each(r, first, yield) }
 }
 
-// Scan is Range().Scan, but small enough to be inlined, which saves each loop an allocation.
+// Scan is that of the table's Range, but small enough to be inlined, which saves each loop an allocation.
 func (t *Table[K, V]) Scan(first *K) iter.Seq2[K, V] {
-	return func(yield func(K, V) bool) { t.Range().each(first, yield) }
+	return func(yield func(K, V) bool) { each(t.Open().Range(), first, yield) }
 }
 
-func (r Range[K, V]) each(first *K, yield func(K, V) bool) {
-	t, span := r.table, r.span(first)
+func each[K comparable, V any](r Range, first *K, yield func(K, V) bool) {
+	t, span := r.table, r.span(reflect.ValueOf(first).Elem())
 	if t == nil || t.count == 0 || !isBefore(span.From, span.To) {
 		return
 	}
