@@ -1,6 +1,6 @@
 package oarlock
 
 // MarksRefusals implements apply.Refuser.
-func (m *modelMachine[S, C, R]) MarksRefusals() (marks, undone bool) {
+func (m *modelMachine) MarksRefusals() (marks, undone bool) {
 	return true, m.state.UndoesRefusals()
 }

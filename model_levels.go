@@ -15,13 +15,13 @@ func init() { typed.LevelWithoutState = apply.LevelWithoutState }
 const oldLevel = wire.LevelReload - 1
 
 // mayBeOld spares entries of level 3 the cost of markIfOld.
-func (m *modelMachine[S, C, R]) mayBeOld() bool {
+func (m *modelMachine) mayBeOld() bool {
 	return m.state.Level() <= oldLevel || m.assumesNoServer
 }
 
 // markIfOld runs the execution of an entry. For one below level 3, it marks the call stack as a server does, because a wrapper
 // may have handed the entry to another goroutine.
-func (m *modelMachine[S, C, R]) markIfOld(entry Entry, execute func()) {
+func (m *modelMachine) markIfOld(entry Entry, execute func()) {
 	if m.mayBeOld() && isOldEntry(entry) {
 		apply.AtLevel(oldLevel, execute)
 	} else {
@@ -41,7 +41,7 @@ func isOldEntry(entry Entry) bool {
 }
 
 // followLevel gives such a model the level at which it executes an entry.
-func (m *modelMachine[S, C, R]) followLevel(entry Entry) {
+func (m *modelMachine) followLevel(entry Entry) {
 	level := entry.Level
 	if level == 0 {
 		if m.state.Level() == typed.LevelMax && !m.assumesNoServer {
@@ -57,13 +57,13 @@ func (m *modelMachine[S, C, R]) followLevel(entry Entry) {
 	m.state.FollowLevel(max(level, m.state.Level()))
 }
 
-func (m *modelMachine[S, C, R]) assumeNoServer() {
+func (m *modelMachine) assumeNoServer() {
 	m.assumesNoServer = true
 	m.state.FollowLevel(apply.DefaultLevel(typed.LevelMax))
 }
 
 // meetServer withdraws the assumption that there is no server. A wrapper may have filled its model before it gave it to one.
-func (m *modelMachine[S, C, R]) meetServer() {
+func (m *modelMachine) meetServer() {
 	if m.assumesNoServer {
 		m.assumesNoServer = false
 		m.state.FollowLevel(1)
@@ -71,7 +71,7 @@ func (m *modelMachine[S, C, R]) meetServer() {
 }
 
 // lookForServer precedes a call that has no entry, but whose effect depends on the level.
-func (m *modelMachine[S, C, R]) lookForServer() {
+func (m *modelMachine) lookForServer() {
 	if !m.assumesNoServer || !m.state.FollowsEntries() {
 		return
 	}

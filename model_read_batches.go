@@ -29,43 +29,49 @@ const (
 var errNotBatched = errors.New("no batch has answered the call")
 
 // readBatches collects the linearizable calls of Model.Read on one node.
-type readBatches[S any] struct {
+type readBatches struct {
 	readers atomic.Int32 // the calls in flight
 	paused  atomic.Bool
-	unused  sync.Pool // of *batchedRead[S]
+	unused  sync.Pool // of *batchedRead
 
 	mu   sync.Mutex
-	open *readBatch[S] // the batch that calls can join, or nil
+	open *readBatch // the batch that calls can join, or nil
 }
 
 // A readBatch is closed before its query begins, because a confirmation that began before a call proves nothing about it.
-type readBatch[S any] struct {
-	calls     []*batchedRead[S]  // guarded by readBatches.mu until the batch is closed
+type readBatch struct {
+	calls     []*batchedRead     // guarded by readBatches.mu until the batch is closed
 	cancelled int                // the calls whose context has ended; guarded by readBatches.mu
 	cancel    context.CancelFunc // ends the query
 
 	// taken is the number of calls that have begun or were dismissed. The goroutine that takes a call sends its outcome.
 	taken  atomic.Int64
-	failed *batchedRead[S] // the call whose function has ended the query with an error or a panic
+	failed *batchedRead // the call whose function has ended the query with an error or a panic
 }
 
-type batchedRead[S any] struct {
-	mu      sync.Mutex // held while read runs, because it may write to the caller's variables
-	read    func(S)    // nil once the call's context has ended
-	outcome chan error // has space for the only outcome
+type batchedRead struct {
+	mu      sync.Mutex  // held while read runs, because it may write to the caller's variables
+	read    stateReader // nil once the call's context has ended
+	outcome chan error  // has space for the only outcome
 }
+
+// A stateReader is a readFunction for any type of state. Unlike a closure around it, it needs no allocation.
+type stateReader interface{ readState(state any) }
+
+type readFunction[S any] func(state S)
+
+func (f readFunction[S]) readState(state any) { f(state.(S)) }
 
 // readInBatch runs a function in a batch. Its error is errNotBatched if few calls are in flight, or if the batch has not
 // answered this one.
-func (m *modelMachine[S, C, R]) readInBatch(ctx context.Context, node *Node, read func(S)) error {
+func (m *modelMachine) readInBatch(ctx context.Context, node *Node, read stateReader) error {
 	b := &m.batches
-	looksCancelled := read == nil // A batch would skip the call. Its own query reports the panic.
-	if b.readers.Load() < batchedReadersMin || b.paused.Load() || ctx.Err() != nil || looksCancelled {
+	if b.readers.Load() < batchedReadersMin || b.paused.Load() || ctx.Err() != nil {
 		return errNotBatched
 	}
-	call, ok := b.unused.Get().(*batchedRead[S])
+	call, ok := b.unused.Get().(*batchedRead)
 	if !ok {
-		call = &batchedRead[S]{outcome: make(chan error, 1)}
+		call = &batchedRead{outcome: make(chan error, 1)}
 	}
 	call.read = read
 	batch := m.joinBatch(node, call)
@@ -81,13 +87,13 @@ func (m *modelMachine[S, C, R]) readInBatch(ctx context.Context, node *Node, rea
 }
 
 // joinBatch adds a call to the open batch, or to a new one.
-func (m *modelMachine[S, C, R]) joinBatch(node *Node, call *batchedRead[S]) *readBatch[S] {
+func (m *modelMachine) joinBatch(node *Node, call *batchedRead) *readBatch {
 	b := &m.batches
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.open == nil {
 		ctx, cancel := context.WithCancel(context.Background())
-		b.open = &readBatch[S]{calls: make([]*batchedRead[S], 0, batchedReadersMin), cancel: cancel}
+		b.open = &readBatch{calls: make([]*batchedRead, 0, batchedReadersMin), cancel: cancel}
 		go m.sendBatch(ctx, node, b.open) // A caller could not return while another's function runs.
 	}
 	b.open.calls = append(b.open.calls, call)
@@ -95,7 +101,7 @@ func (m *modelMachine[S, C, R]) joinBatch(node *Node, call *batchedRead[S]) *rea
 }
 
 // leave ensures that the function of a call neither runs nor will run. The last call to leave ends the query.
-func (b *readBatches[S]) leave(batch *readBatch[S], call *batchedRead[S]) {
+func (b *readBatches) leave(batch *readBatch, call *batchedRead) {
 	call.mu.Lock()
 	call.read = nil
 	call.mu.Unlock()
@@ -109,7 +115,7 @@ func (b *readBatches[S]) leave(batch *readBatch[S], call *batchedRead[S]) {
 }
 
 // sendBatch closes the open batch, and sends its query.
-func (m *modelMachine[S, C, R]) sendBatch(ctx context.Context, node *Node, batch *readBatch[S]) {
+func (m *modelMachine) sendBatch(ctx context.Context, node *Node, batch *readBatch) {
 	defer batch.cancel()
 	runtime.Gosched() // Let the runnable callers join.
 	m.batches.mu.Lock()
@@ -132,7 +138,7 @@ func (m *modelMachine[S, C, R]) sendBatch(ctx context.Context, node *Node, batch
 }
 
 // runBatch runs in the batch's query. Each call returns as soon as its own function has, even if the next one hangs.
-func (m *modelMachine[S, C, R]) runBatch(node *Node, batch *readBatch[S], state *typed.State) error {
+func (m *modelMachine) runBatch(node *Node, batch *readBatch, state *typed.State) error {
 	overtime := time.AfterFunc(readBatchTimeMax, func() {
 		m.batches.paused.Store(true)
 		time.AfterFunc(readBatchPause, func() { m.batches.paused.Store(false) })
@@ -149,7 +155,7 @@ func (m *modelMachine[S, C, R]) runBatch(node *Node, batch *readBatch[S], state 
 		}
 		call := batch.calls[i]
 		batch.failed = call // This stays if the function panics.
-		if err := state.UseTables(false, func() error { return call.run(state.Read().(S)) }); err != nil {
+		if err := state.UseTables(false, func() error { return call.run(state.Read()) }); err != nil {
 			return err
 		}
 		batch.failed = nil
@@ -157,17 +163,17 @@ func (m *modelMachine[S, C, R]) runBatch(node *Node, batch *readBatch[S], state 
 	}
 }
 
-func (r *batchedRead[S]) run(state S) error {
+func (r *batchedRead) run(state any) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.read != nil {
-		r.read(state)
+		r.read.readState(state)
 	}
 	return nil
 }
 
 // dismissRest makes the calls that have not begun send their own queries.
-func (b *readBatch[S]) dismissRest() {
+func (b *readBatch) dismissRest() {
 	for i := int(b.taken.Swap(int64(len(b.calls)))); i < len(b.calls); i++ {
 		b.calls[i].outcome <- errNotBatched
 	}

@@ -62,17 +62,17 @@ func (u *commandUsage) addSample(took time.Duration) {
 const unnamedLabel = "(unnamed)"
 
 // Reports implements apply.Reporter.
-func (m *modelMachine[S, C, R]) Reports() bool { return true }
+func (m *modelMachine) Reports() bool { return true }
 
 // Rows implements apply.Reporter.
-func (m *modelMachine[S, C, R]) Rows(r wire.RowsRequest) (wire.ClientRows, error) {
+func (m *modelMachine) Rows(r wire.RowsRequest) (wire.ClientRows, error) {
 	return m.state.StoredRows(r), nil
 }
 
 // Usage implements apply.Reporter.
-func (m *modelMachine[S, C, R]) Usage() (wire.Usage, error) {
+func (m *modelMachine) Usage() (wire.Usage, error) {
 	usage := wire.Usage{Tables: m.state.TableSizes()}
-	for call, name := range m.model.core.codec.CommandNames() {
+	for call, name := range m.model.codec.CommandNames() {
 		if u := &m.usage[call]; call != typed.Unnamed || !m.model.onlyNamed {
 			usage.Commands = append(usage.Commands,
 				wire.CommandUsage{Name: cmp.Or(name, unnamedLabel), Executed: u.executed, Refused: u.refused, Nanos: uint64(u.took)})

@@ -38,16 +38,19 @@ func (m *Model[S, C, R]) OnTimer(field string, fire func(state S, entry Entry, k
 	if i < 0 {
 		panic(fmt.Sprintf("oarlock: Model.OnTimer: the state has no field %q of type oarlock.Timers; it has %q", field, fields))
 	}
-	m.onTimer[i] = fire
+	m.core.onTimer[i] = nil
+	if fire != nil {
+		m.core.onTimer[i] = func(state any, entry Entry, key string) { fire(state.(S), entry, key) }
+	}
 	return m
 }
 
 // timedMachine is the state machine of a model that has timers or fills. Other models must not implement Scheduled, because the
 // server would then treat clock entries as if they could change the state.
-type timedMachine[S, C, R any] struct{ *modelMachine[S, C, R] }
+type timedMachine struct{ *modelMachine }
 
 // Apply implements StateMachine.
-func (m timedMachine[S, C, R]) Apply(entry Entry) (result []byte) {
+func (m timedMachine) Apply(entry Entry) (result []byte) {
 	if !m.mayBeOld() {
 		m.readyFor(entry)
 		m.expire(entry.Index, entry.Time)
@@ -62,20 +65,20 @@ func (m timedMachine[S, C, R]) Apply(entry Entry) (result []byte) {
 }
 
 // NextDue implements statemachine.Scheduled.
-func (m timedMachine[S, C, R]) NextDue() (nanos int64, ok bool) { return m.ready().NextDue() }
+func (m timedMachine) NextDue() (nanos int64, ok bool) { return m.ready().NextDue() }
 
 // Expire implements statemachine.Scheduled.
-func (m timedMachine[S, C, R]) Expire(index uint64, nanos int64) {
+func (m timedMachine) Expire(index uint64, nanos int64) {
 	m.markIfOld(Entry{Index: index, Time: nanos}, func() {
 		m.lookForServer()
 		m.expire(index, nanos)
 	})
 }
 
-func (m timedMachine[S, C, R]) expire(index uint64, nanos int64) {
+func (m timedMachine) expire(index uint64, nanos int64) {
 	m.ready().FinishEmptyFills() // A timer may store the first row.
 	m.state.Expire(nanos, func(field int, key string) {
-		m.state.Fire(field, key, nanos, func() { m.model.onTimer[field](m.state.Modify().(S), Entry{Index: index, Time: nanos}, key) })
+		m.state.Fire(field, key, nanos, func() { m.model.onTimer[field](m.state.Modify(), Entry{Index: index, Time: nanos}, key) })
 		m.state.ResetOuterFields()
 	})
 	m.state.RunFills(nanos, m.active)

@@ -24,10 +24,10 @@ var errMissesShards = errors.New("this model runs in shards, but Model.Read and 
 	"ask a shard with a query from NewQuery; to read the empty group 1, pass the node to such a query")
 
 // requireUsed returns errMissesShards if the group has executed no command.
-func (m *modelMachine[S, C, R]) requireUsed() error { return m.useCheck()() }
+func (m *modelMachine) requireUsed() error { return m.useCheck()() }
 
 // useCheck returns requireUsed for the current state, as a function for any goroutine.
-func (m *modelMachine[S, C, R]) useCheck() func() error {
+func (m *modelMachine) useCheck() func() error {
 	switch {
 	case m.use == groupUsed:
 		return acceptUse
@@ -44,7 +44,7 @@ func refuseUse() error { return errMissesShards }
 
 // comparisonWithEmpty is the useCheck after a restore, when the state is the only evidence. It compares the state's hash with
 // the one that it would have without any command, in the active schema and version.
-func (m *modelMachine[S, C, R]) comparisonWithEmpty() func() error {
+func (m *modelMachine) comparisonWithEmpty() func() error {
 	hash, newEmpty, active := m.state.Hash(), m.state.EmptyMaker(), m.active
 	return func() error {
 		empty, err := m.model.emptyStateHash(newEmpty, active)
@@ -58,14 +58,14 @@ func (m *modelMachine[S, C, R]) comparisonWithEmpty() func() error {
 	}
 }
 
-func (m *Model[S, C, R]) emptyStateHash(newEmpty func() (*typed.State, error), version uint64) (uint64, error) {
+func (c *modelCore) emptyStateHash(newEmpty func() (*typed.State, error), version uint64) (uint64, error) {
 	state, err := newEmpty()
 	if err != nil {
 		return 0, err
 	}
-	empty := &modelMachine[S, C, R]{model: m, state: state}
+	empty := &modelMachine{model: c, state: state}
 	defer state.DropTables()
-	for to := m.core.lowest + 1; to <= min(version, m.core.highest()); to++ {
+	for to := c.lowest + 1; to <= min(version, c.highest()); to++ {
 		if err := empty.migrate(to, Entry{}); err != nil {
 			return 0, err
 		}

@@ -35,16 +35,17 @@ func NotYet(topics ...string) error { return statemachine.NotYet(topics...) }
 // shard, and group 1 has executed no command, Read fails with an error that matches client.ErrQuery.
 func (m *Model[S, C, R]) Read(ctx context.Context, node *Node, read func(state S), consistency ...Consistency) error {
 	// A machine that wraps the model's must see a query for each call, so its calls form no batches.
-	machine, isUnwrapped := node.machine.(*modelMachine[S, C, R])
+	machine, isUnwrapped := node.machine.(*modelMachine)
 	isLinearizable := len(consistency) == 0 || len(consistency) == 1 && consistency[0] == Consistency{}
-	if isUnwrapped && machine.model == m && isLinearizable {
+	hasFunction := read != nil // Otherwise the call's own query reports the panic.
+	if isUnwrapped && machine.model == m.core && isLinearizable && hasFunction {
 		machine.batches.readers.Add(1)
 		defer machine.batches.readers.Add(-1)
-		if err := machine.readInBatch(ctx, node, read); !errors.Is(err, errNotBatched) {
+		if err := machine.readInBatch(ctx, node, readFunction[S](read)); !errors.Is(err, errNotBatched) {
 			return err
 		}
 	}
-	return m.reads.run(ctx, node, node.runsAsShard(m), consistency, func(state *typed.State) error {
+	return m.core.reads.run(ctx, node, node.runsAsShard(m.core), consistency, func(state *typed.State) error {
 		read(state.Read().(S))
 		return nil
 	})
@@ -55,7 +56,7 @@ func (m *Model[S, C, R]) Read(ctx context.Context, node *Node, read func(state S
 // commands may go unnoticed, so wait for something that lasts, such as a version number above one that you have seen.
 func (m *Model[S, C, R]) Wait(ctx context.Context, node *Node, ready func(state S) bool, topics ...string) error {
 	notYet := NotYet(topics...)
-	return m.reads.run(ctx, node, node.runsAsShard(m), nil, func(state *typed.State) error {
+	return m.core.reads.run(ctx, node, node.runsAsShard(m.core), nil, func(state *typed.State) error {
 		if ready(state.Read().(S)) {
 			return nil
 		}
