@@ -17,6 +17,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/node"
+	"github.com/oarlock/oarlock/internal/node/pebbledriver"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/pebblelog"
@@ -237,7 +238,7 @@ func TestComponentsAcceptEveryValidConfiguration(t *testing.T) {
 		if err := o.Validate(); err != nil {
 			t.Fatalf("server: %v", err)
 		}
-		if err := c.pebbleSettings().Options(slog.Default()).Validate(); err != nil {
+		if err := pebbledriver.LogOptions(c.pebbleSettings(), slog.Default()).Validate(); err != nil {
 			t.Fatalf("pebblelog: %v", err)
 		}
 		options := node.TransportOptions(c.spec(c.Members[0]), raft.StoreID{1})

@@ -16,14 +16,19 @@ import (
 )
 
 // New returns the driver for node.LogPebble.
+//
+// Go compiles Pebble's generic types again in each package that can reach them through a signature or an inlined body. So
+// this function is not inlined, and Settings has no methods.
+//
+//go:noinline
 func New(s Settings) node.LogDriver {
 	return node.LogDriver{
 		Component: "pebble",
 		Format: func(dir string, identity persistentlog.Identity) error {
-			return pebblelog.Format(dir, identity, s.Options(slog.New(slog.DiscardHandler)))
+			return pebblelog.Format(dir, identity, LogOptions(s, slog.New(slog.DiscardHandler)))
 		},
 		Open: func(dir string, logger *slog.Logger) (persistentlog.PersistentLog, error) {
-			return pebblelog.Open(dir, s.Options(logger))
+			return pebblelog.Open(dir, LogOptions(s, logger))
 		},
 	}
 }
@@ -33,8 +38,8 @@ func OpenRows(dir string, logger *slog.Logger) (rows.Store, io.Closer, error) {
 	return diskrows.Open(dir, diskrows.Options{Logger: logger})
 }
 
-// Options returns the options with which the driver opens a log.
-func (s Settings) Options(logger *slog.Logger) pebblelog.Options {
+// LogOptions returns the options with which the driver opens a log.
+func LogOptions(s Settings, logger *slog.Logger) pebblelog.Options {
 	return pebblelog.Options{
 		MemtableBytes: s.MemtableBytes, CacheBytes: s.CacheBytes, OpenFilesMax: limitOpenFiles(s.OpenFilesMax),
 		CloseTimeout: s.CloseTimeout, Logger: logger,
