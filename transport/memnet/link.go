@@ -9,8 +9,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// link carries one stream (control, entries or chunks) from one server to another. It has a goroutine only while messages
-// are in flight.
+// link carries one stream (control, entries or chunks) from one server to another. Its goroutine runs from the first message
+// until an end is closed: a new one for each message would have to grow its stack for the receiver's turn again.
 type link struct {
 	from, to  *Endpoint
 	direction direction
@@ -35,7 +35,7 @@ type packet struct {
 }
 
 // packetHeap orders packets by arrival time, and then by sequence number.
-type packetHeap []packet
+type packetHeap []*packet
 
 func (f packetHeap) Len() int { return len(f) }
 func (f packetHeap) Less(i, k int) bool {
@@ -47,13 +47,13 @@ func (f packetHeap) Less(i, k int) bool {
 func (f packetHeap) Swap(i, k int) { f[i], f[k] = f[k], f[i] }
 
 // Push implements heap.Interface.
-func (f *packetHeap) Push(x any) { *f = append(*f, x.(packet)) }
+func (f *packetHeap) Push(x any) { *f = append(*f, x.(*packet)) }
 
 // Pop implements heap.Interface.
 func (f *packetHeap) Pop() any {
 	end := len(*f) - 1
 	last := (*f)[end]
-	(*f)[end] = packet{}
+	(*f)[end] = nil
 	*f = (*f)[:end]
 	return last
 }
@@ -124,10 +124,10 @@ func (l *link) scheduleArrival(m raft.Message, size int, delay time.Duration, pa
 	}
 	l.packetSeq++
 	l.queuedBytes += size
-	heap.Push(&l.packets, packet{arrives, l.packetSeq, m, size})
+	heap.Push(&l.packets, &packet{arrives, l.packetSeq, m, size})
 }
 
-// run delivers packets at their arrival times until none is left.
+// run delivers packets at their arrival times, until an end is closed and none is left.
 func (l *link) run() {
 	n := l.from.network
 	for {
@@ -136,9 +136,14 @@ func (l *link) run() {
 			l.packets, l.queuedBytes = nil, 0
 		}
 		if len(l.packets) == 0 {
-			l.running = false
+			isOver := l.from.closed || l.to.closed
+			l.running = !isOver
 			n.mu.Unlock()
-			return
+			if isOver {
+				return
+			}
+			l.awaitPacket()
+			continue
 		}
 		wait := time.Until(l.packets[0].arrivesAt)
 		if wait > 0 {
@@ -152,6 +157,14 @@ func (l *link) run() {
 		if entered {
 			l.deliver(messages)
 		}
+	}
+}
+
+func (l *link) awaitPacket() {
+	select {
+	case <-l.wake:
+	case <-l.from.done:
+	case <-l.to.done:
 	}
 }
 
@@ -171,7 +184,7 @@ func (l *link) takeArrived() (messages []raft.Message) {
 	const messagesMax = 256
 	n, now := l.from.network, time.Now()
 	for len(l.packets) > 0 && !l.packets[0].arrivesAt.After(now) && len(messages) < messagesMax {
-		f := heap.Pop(&l.packets).(packet)
+		f := heap.Pop(&l.packets).(*packet)
 		l.queuedBytes -= f.size
 		if n.cuts[l.direction] {
 			continue

@@ -28,7 +28,7 @@ func (n *Network) resolve(e *Endpoint, w peerKey) (*Endpoint, error) {
 	if count > 1 {
 		return nil, fmt.Errorf("%w: more than one peer has the id %d", transport.ErrUnreachable, w.id)
 	}
-	failed := fmt.Errorf("%w: server %d, store %s is not among the peers", transport.ErrUnreachable, w.id, w.store)
+	var failed error
 	if count == 1 {
 		to, err := n.dialPeer(e, peer)
 		if err == nil && (w.store.IsZero() || w.store == to.local.Store) {
@@ -41,6 +41,9 @@ func (n *Network) resolve(e *Endpoint, w peerKey) (*Endpoint, error) {
 	}
 	if to := n.findInbound(e, w); to != nil {
 		return to, nil // The server is not in e's peer list, or is listed with an old address.
+	}
+	if failed == nil {
+		failed = fmt.Errorf("%w: server %d, store %s is not among the peers", transport.ErrUnreachable, w.id, w.store)
 	}
 	return nil, failed
 }
@@ -61,7 +64,7 @@ func (e *Endpoint) matchPeer(w peerKey) (found peerKey, count int) {
 
 // dialPeer returns the running endpoint that e would reach by dialling peer. The caller holds mu.
 func (n *Network) dialPeer(e *Endpoint, peer peerKey) (*Endpoint, error) {
-	failed := fmt.Errorf("%w: server %d is not running", transport.ErrUnreachable, peer.id)
+	var failed error
 	for _, to := range n.runningEndpoints(peer) {
 		if a := to.local.Address; to == e || a != "" && !slices.Contains(e.peers[peer], a) {
 			continue
@@ -71,6 +74,9 @@ func (n *Network) dialPeer(e *Endpoint, peer peerKey) (*Endpoint, error) {
 			return to, nil
 		}
 		failed = fmt.Errorf("%w: %w", transport.ErrUnreachable, err)
+	}
+	if failed == nil {
+		failed = fmt.Errorf("%w: server %d is not running", transport.ErrUnreachable, peer.id)
 	}
 	return nil, failed
 }
