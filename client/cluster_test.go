@@ -21,6 +21,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/slowtest"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/memlog"
 	"github.com/oarlock/oarlock/raft"
@@ -132,7 +133,7 @@ func newStoppedCluster(t *testing.T, installation byte) *testCluster {
 	h := &testCluster{t: t, net: memnet.New(1)}
 	for id := raft.ServerID(1); id <= 3; id++ {
 		identity := persistentlog.Identity{Cluster: raft.ClusterID{1}, Server: id, Store: raft.StoreID{byte(id), installation}}
-		h.servers = append(h.servers, &testServer{id: id, log: memlog.New(identity), dir: t.TempDir()})
+		h.servers = append(h.servers, &testServer{id: id, log: memlog.New(identity), dir: testcluster.MemoryDir(t)})
 	}
 	t.Cleanup(func() {
 		for _, r := range h.servers {

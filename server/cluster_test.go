@@ -12,6 +12,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/oarlock/oarlock/internal/bubble"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/memlog"
 	"github.com/oarlock/oarlock/raft"
@@ -76,7 +77,7 @@ func newCluster(t *testing.T, n int, change ...func(*cluster)) *cluster {
 
 // addEmptyMember adds a member with an empty store.
 func (c *cluster) addEmptyMember(id raft.ServerID, store raft.StoreID) *member {
-	m := &member{cluster: c, id: id, dir: c.t.TempDir()}
+	m := &member{cluster: c, id: id, dir: testcluster.MemoryDir(c.t)}
 	m.log = memlog.New(persistentlog.Identity{Cluster: clusterID, Server: id, Store: store})
 	c.members = append(c.members, m)
 	return m

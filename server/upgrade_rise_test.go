@@ -64,7 +64,11 @@ func requireWaits(t *testing.T, status server.UpgradeStatus, level uint64, reaso
 
 func TestLevelRisesExactlyAfterACorrectRolloutWithoutAHold(t *testing.T) {
 	random := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
-	for round := range 16 {
+	rounds := 16
+	if testing.Short() {
+		rounds = 4
+	}
+	for round := range rounds {
 		inBubble(t, func(t *testing.T) {
 			isHeld, isFaulty := round%4 == 1, round%4 == 2
 			checksAreOff := !isFaulty && random.IntN(2) == 0

@@ -231,7 +231,11 @@ func (m *move) goBackAndRepeat() {
 
 func TestMovedRowsSurviveTheReleaseThatDropsTheirMap(t *testing.T) {
 	seed := testcluster.Seed(t)
-	for history := range 10 * *histories {
+	count := 10 * *histories
+	if testing.Short() {
+		count = 3
+	}
+	for history := range count {
 		t.Run(fmt.Sprint(history), func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
 				m := &move{t: t, random: rand.New(rand.NewPCG(seed, uint64(history))), want: map[int]bool{}}

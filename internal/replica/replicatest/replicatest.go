@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"reflect"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/replica"
@@ -26,7 +27,7 @@ type World struct {
 	events  eventHeap
 	count   uint64
 	members map[raft.ServerID]*Member
-	trace   []string
+	trace   []traceLine
 
 	// Loss is the chance that a message is lost, between 0 and 1.
 	Loss float64
@@ -55,10 +56,23 @@ func New(seed uint64) *World {
 func (w *World) Now() time.Duration { return w.now }
 
 // Trace returns a record of the run so far, with one line for each message, finished job, and server start or stop.
-func (w *World) Trace() []string { return w.trace }
+func (w *World) Trace() []string {
+	lines := make([]string, len(w.trace))
+	for i, line := range w.trace {
+		lines[i] = fmt.Sprintf("%12v ", line.at) + fmt.Sprintf(line.format, line.args...)
+	}
+	return lines
+}
+
+// A traceLine is formatted only on request, because most runs pass.
+type traceLine struct {
+	at     time.Duration
+	format string
+	args   []any
+}
 
 func (w *World) recordTrace(format string, args ...any) {
-	w.trace = append(w.trace, fmt.Sprintf("%12v ", w.now-time.Hour)+fmt.Sprintf(format, args...))
+	w.trace = append(w.trace, traceLine{w.now - time.Hour, format, args})
 }
 
 // Options are the settings of a Member.
@@ -287,7 +301,7 @@ func (m *Member) stepJob(j replica.Job, next func()) {
 		m.world.after(m.stepDelay(j), func() { m.stepJob(j, next) })
 		return
 	}
-	m.world.recordTrace("server %d: %T done", m.identity.Server, j)
+	m.world.recordTrace("server %d: %s done", m.identity.Server, reflect.TypeOf(j))
 	if m.world.Done != nil {
 		m.world.Done(m.identity.Server, j)
 		if m.down {
