@@ -4,7 +4,8 @@
 #
 # A command reports what it skips in lines "skipped: WHAT". If it fails, each line "repeat: ARGUMENTS" gives the arguments with
 # which it repeats one failure. A script whose phases are no commands of their own sets `again` to the command that repeats it.
-# Lines such as "slow: 12s TEST" name its slowest tests, and `finish` lists three for each phase.
+# Lines such as "slow: 12s TEST" name its slowest tests, and lines such as "cost: 12s PACKAGE" what takes the most processor
+# time. `finish` lists three tests for each phase, and the ten dearest packages.
 
 logs=build/test
 mkdir -p "$logs" || exit 1
@@ -14,6 +15,8 @@ failed_phases=0
 failures=
 skips=
 slowest=
+dearest=
+processor_seconds=0
 
 duration() { # seconds, as people say them
 	if [ "$1" -lt 60 ]; then
@@ -23,31 +26,38 @@ duration() { # seconds, as people say them
 	fi
 }
 
-# timed LOG COMMAND... runs a command with its output in LOG, and writes the time that it took into LOG.time.
-timed() {
+# timed LOG COMMAND... runs a command with its output in LOG. It writes the time that the command took into LOG.time, and its
+# processor time into LOG.times.
+timed() (
 	output=$1 since=$(date +%s)
 	shift
 	"$@" >"$output" 2>&1
 	status=$?
 	duration $(($(date +%s) - since)) >"$output.time"
+	times >"$output.times"
 	return "$status"
+)
+
+# ranked KIND COUNT prints the highest lines of that kind in $log, with the name of the phase.
+ranked() {
+	sed -n "s/^$1: //p" "$log" | sort -rn |
+		awk -v count="$2" -v phase="${title%%[:,]*}" 'NR <= count { time = $1; $1 = ""; printf "%8s %s (%s)\n", time, $0, phase }'
 }
 
 # outcome STATUS COMMAND ends the line of the phase whose output is in $log.
 outcome() {
 	skips=$(printf '%s\n' "$skips" && grep '^skipped: ' "$log")
-	slowest=$(
-		printf '%s\n' "$slowest"
-		sed -n 's/^slow: //p' "$log" | sort -rn |
-			awk -v phase="${title%%[:,]*}" 'NR <= 3 { time = $1; $1 = ""; printf "%8s %s (%s)\n", time, $0, phase }'
-	)
+	slowest=$(printf '%s\n' "$slowest" && ranked slow 3)
+	dearest=$(printf '%s\n' "$dearest" && ranked cost 10)
+	used=$(awk -F '[ms ]+' '{ sum += 60 * ($1 + $3) + $2 + $4 } END { printf "%d", sum }' "$log.times")
+	processor_seconds=$((processor_seconds + used))
 	if [ "$1" = 0 ]; then
-		printf 'ok    %8s\n' "$(cat "$log.time")"
+		printf 'ok    %8s  (processor %s)\n' "$(cat "$log.time")" "$(duration "$used")"
 		return
 	fi
 	printf 'FAILED %7s\n\n' "$(cat "$log.time")"
 	# Omit the packages that passed. The log file has the full output.
-	grep -v -e '^ok  	' -e '\[no test files\]$' -e '^skipped: ' -e '^slow: ' -e '^repeat: ' "$log" | tail -n 200 | cut -c 1-1000
+	grep -v -e '^ok  	' -e '\[no test files\]$' -e '^skipped: ' -e '^slow: ' -e '^cost: ' -e '^repeat: ' "$log" | tail -n 200 | cut -c 1-1000
 	echo
 	failed_phases=$((failed_phases + 1))
 	failures=$(
@@ -97,13 +107,14 @@ await() {
 
 finish() {
 	[ -z "$slowest" ] || printf '\n  the slowest tests of each phase:\n%s\n' "$(printf '%s\n' "$slowest" | sort -rn)"
+	[ -z "$dearest" ] || printf '\n  the most processor time:\n%s\n' "$(printf '%s\n' "$dearest" | sort -rn | head -n 10)"
 	[ -z "$skips" ] || printf '%s\n' "$skips" | awk '!seen[$0]++' | sed 's/^s/  s/'
 	took=$(duration $(($(date +%s) - began)))
 	if [ "$failed_phases" -gt 0 ]; then
 		printf '%s\n\n  %d of %d phases failed in %s\n' "$failures" "$failed_phases" "$phases" "$took"
 		exit 1
 	fi
-	printf '\n  all %d phases passed in %s\n' "$phases" "$took"
+	printf '\n  all %d phases passed in %s (processor %s)\n' "$phases" "$took" "$(duration "$processor_seconds")"
 	exit 0
 }
 

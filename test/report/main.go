@@ -1,10 +1,11 @@
 // Command report runs `go test` with its own arguments, and prints only what a reader needs: the output of each test that
 // failed, and one line for each package. It ends with the lines that scripts/phases.sh collects: "skipped: TEST: REASON",
-// "slow: SECONDS PACKAGE TEST" and, for each failure, "repeat: PACKAGE [TEST]".
+// "slow: SECONDS PACKAGE TEST", "cost: SECONDS PACKAGE: PARTS" and, for each failure, "repeat: PACKAGE [TEST]".
 package main
 
 import (
 	"bufio"
+	"bytes"
 	"cmp"
 	"encoding/json"
 	"errors"
@@ -13,6 +14,7 @@ import (
 	"maps"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 )
@@ -138,15 +140,29 @@ func summarize(module string, events io.Reader, out io.Writer) error {
 	return lines.Err()
 }
 
-func run() error {
+// measureFlag is the first argument when `go test` starts this program in place of a test program.
+const measureFlag = "-measure"
+
+// run tests the module in the current folder. It keeps its measurements in the folder work.
+func run(work string) error {
 	goCommand := cmp.Or(os.Getenv("GO"), "go")
-	list := exec.Command(goCommand, "list", "-m")
+	list := exec.Command(goCommand, "list", "-m", "-f", "{{.Path}} {{.Dir}}")
 	list.Stderr = os.Stderr
-	module, err := list.Output()
+	listed, err := list.Output()
 	if err != nil {
 		return fmt.Errorf("cannot find the module: %w", err)
 	}
-	test := exec.Command(goCommand, append([]string{"test", "-json"}, os.Args[1:]...)...)
+	module, root, _ := strings.Cut(strings.TrimSpace(string(listed)), " ")
+	self, err := os.Executable()
+	if err != nil {
+		return err
+	}
+	graph, runs := filepath.Join(work, "graph"), filepath.Join(work, "runs")
+	if err := os.WriteFile(runs, nil, 0o600); err != nil {
+		return err
+	}
+	flags := []string{"test", "-json", "-debug-actiongraph=" + graph, fmt.Sprintf("-exec='%s' %s '%s'", self, measureFlag, runs)}
+	test := exec.Command(goCommand, append(flags, os.Args[1:]...)...)
 	test.Stderr = os.Stderr
 	events, err := test.StdoutPipe()
 	if err != nil {
@@ -155,13 +171,38 @@ func run() error {
 	if err := test.Start(); err != nil {
 		return err
 	}
-	err = summarize(strings.TrimSpace(string(module)), events, os.Stdout)
-	return errors.Join(err, events.Close(), test.Wait())
+	err = summarize(module, events, os.Stdout)
+	if err := errors.Join(err, events.Close(), test.Wait()); err != nil {
+		return err
+	}
+	return printCosts(module, root, graph, runs)
 }
 
-func main() {
-	if err := run(); err != nil {
+func printCosts(module, root, graphFile, runsFile string) error {
+	graph, graphErr := os.ReadFile(graphFile)
+	runs, runsErr := os.ReadFile(runsFile)
+	c := costs{}
+	if err := errors.Join(graphErr, runsErr, c.addBuild(module, bytes.NewReader(graph)), c.addRuns(root, bytes.NewReader(runs))); err != nil {
+		return fmt.Errorf("cannot read the processor time of the packages: %w", err)
+	}
+	c.print(os.Stdout)
+	return nil
+}
+
+func exitOn(err error) {
+	if err != nil {
 		fmt.Fprintln(os.Stderr, "go test:", err)
 		os.Exit(1)
 	}
+}
+
+func main() {
+	if len(os.Args) > 3 && os.Args[1] == measureFlag {
+		status, err := measure(os.Args[2], os.Args[3:])
+		exitOn(err)
+		os.Exit(status)
+	}
+	work, err := os.MkdirTemp("", "oarlock-report-")
+	exitOn(err)
+	exitOn(errors.Join(run(work), os.RemoveAll(work)))
 }

@@ -193,6 +193,23 @@ the cause
 	}
 }
 
+func TestDearestPackagesOfAllPhasesAreListed(t *testing.T) {
+	printed, failed := runScript(t, `
+		. scripts/phases.sh
+		phase 'Go: all' printf 'cost: %s\n' '9.5s ./a: run 9.5s' '100.0s ./b: run 100.0s'
+		phase Python echo cost: 20.0s a.py
+		finish`, "scripts")
+	const want = `
+  the most processor time:
+  100.0s  ./b: run 100.0s (Go)
+   20.0s  a.py (Python)
+    9.5s  ./a: run 9.5s (Go)
+`
+	if failed || !strings.Contains(printed, want) {
+		t.Errorf("the script must print%s\nbut it printed:\n%s", want, printed)
+	}
+}
+
 func TestWholeProductIsSkippedForAnotherGoExceptInCI(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("the test of the whole product needs Linux")
@@ -214,6 +231,7 @@ func TestWholeProductIsSkippedForAnotherGoExceptInCI(t *testing.T) {
 func TestPhaseInTheBackgroundPrintsItsOwnTime(t *testing.T) {
 	printed, failed := runScript(t, `
 		date() { cat clock; }
+		alias times='printf "0m0.5s 0m0.5s\n1m2.5s 0m7.0s\n"'
 		echo 5 >clock
 		. scripts/phases.sh
 		begin early sh -c 'echo 75 >clock'
@@ -221,7 +239,7 @@ func TestPhaseInTheBackgroundPrintsItsOwnTime(t *testing.T) {
 		phase front sh -c 'echo 200 >clock'
 		await early back
 		finish`, "scripts")
-	const want = "front ok 2m 05s back ok 1m 10s all 2 phases passed in 3m 15s"
+	const want = "front ok 2m 05s (processor 1m 10s) back ok 1m 10s (processor 1m 10s) all 2 phases passed in 3m 15s (processor 2m 20s)"
 	if failed || strings.Join(strings.Fields(printed), " ") != want {
 		t.Errorf("want %q, but the script printed:\n%s", want, printed)
 	}

@@ -47,15 +47,33 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     items.sort(key=lambda item: item.get_closest_marker("long") is None)
 
 
+def processor_seconds() -> float:
+    """Returns the processor time of this process, and of the children that it has waited for."""
+    used = os.times()
+    return used.user + used.system + used.children_user + used.children_system
+
+
+@pytest.fixture(autouse=True)
+def record_cost(request: pytest.FixtureRequest):
+    before = processor_seconds()
+    yield
+    request.node.user_properties.append(("cost", processor_seconds() - before))
+
+
 def pytest_terminal_summary(terminalreporter) -> None:
     """Prints the lines that scripts/phases.sh collects."""
     seconds = collections.Counter()  # of each test function, with its fixtures and all its parameters
+    costs = collections.Counter()  # of each file
     for report in itertools.chain(*terminalreporter.stats.values()):
         if isinstance(report, pytest.TestReport):
             seconds[f"{report.location[0]}::{report.location[2].partition('[')[0]}"] += report.duration
+            costs[report.location[0]] += dict(report.user_properties).get("cost", 0)
     for test, took in seconds.most_common(10):
         if took >= 1:
             terminalreporter.write_line(f"slow: {took:.0f}s {test}")
+    for file, cost in costs.most_common():
+        if cost >= 1:
+            terminalreporter.write_line(f"cost: {cost:.1f}s {file}")
     for report in terminalreporter.stats.get("skipped", []):
         terminalreporter.write_line(f"skipped: Python, {report.location[0]}: {report.longrepr[2].removeprefix('Skipped: ')}")
     for report in (*terminalreporter.stats.get("failed", []), *terminalreporter.stats.get("error", [])):
