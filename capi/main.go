@@ -41,7 +41,7 @@ package main
 
 /*
 #cgo CFLAGS: -I${SRCDIR}/../bindings/c/include -D_GNU_SOURCE -std=gnu11 -O2 -Wall -Wextra
-#cgo oarlockasan CFLAGS: -O1 -fsanitize=address -fno-omit-frame-pointer
+#cgo oarlockasan CFLAGS: -O1 -g -fsanitize=address -fno-omit-frame-pointer
 #cgo oarlockasan LDFLAGS: -fsanitize=address
 #include "internal.h"
 */

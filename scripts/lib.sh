@@ -27,11 +27,12 @@ linker="-Wl,--version-script=$PWD/capi/liboarlock.map -Wl,-soname,liboarlock.so.
 table="-X main.table=$(cat capi/liboarlock.map scripts/lib.sh | cksum | tr ' ' -)"
 
 . scripts/overlay.sh
+. scripts/compiler.sh
 go=$GO
 tags=pebblegozstd
 build() { # build FLAGS...: go build, with flags that scripts/flags.sh repeats to share compiled packages
-	# The linker would drop the debug information, and the compiler is faster with fewer collections.
-	GOGC=${GOGC:-400} "$go" build -overlay "$overlay" -tags "$tags" -gcflags=all=-dwarf=false -trimpath "$@"
+	# The compiler is faster with fewer collections.
+	GOGC=${GOGC:-400} "$go" build -overlay "$overlay" -tags "$tags" -trimpath "$@"
 }
 
 # old_symbols lists the functions of libc that got a new default version after glibc 2.28, each with the version that

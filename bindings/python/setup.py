@@ -25,7 +25,7 @@ LICENCES = "LICENSES"  # scripts/licences.sh writes the licences of all linked c
 MODULE = "module github.com/oarlock/oarlock"
 EXTRA_SOURCES = (  # A build needs these files in addition to the Go packages.
     "go.mod", "go.sum", "LICENSE", "scripts/lib.sh", "scripts/licences.sh", "scripts/overlay.sh",
-    "scripts/toolchain.sh", "bindings/c/include/oarlock.h",
+    "scripts/compiler.sh", "scripts/toolchain.sh", "bindings/c/include/oarlock.h",
 )  # fmt: skip
 
 # These libraries are part of glibc. A binary that needs no others can have a manylinux tag.
