@@ -13,7 +13,7 @@
 ##
 ## make quick    run the checks and short tests that your changes since main (or BASE) affect
 ## make check    check formatting, imports and documents, and run vet and the linters
-## make test     run the short tests of Go, C and Python, with real processes (at most 8 minutes)
+## make test     run the main tests of Go, C and Python, with real processes (at most 6 minutes)
 ## make test-all run all tests; parts: test-race test-slow test-builds test-c test-python test-parity
 ##               not included: test-s3 test-wheel test-arm64 test-kubernetes test-systemd test-wine
 ## make long     test the whole product with RUNS (50) new seeds; SEED=n repeats one. Other tests:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import re
 from pathlib import Path
 from typing import NamedTuple
@@ -27,6 +28,7 @@ def _type_of(declaration: str) -> str:
     return f"{match[1]} {match[2]}".strip()
 
 
+@functools.cache
 def prototypes() -> dict[str, Prototype]:
     """Returns the prototype of every exported function."""
     found = {}
