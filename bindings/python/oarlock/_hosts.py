@@ -53,6 +53,14 @@ class GroupFinder:
 
     def __init__(self) -> None:
         self._groups: Optional[set[tuple[Host, int]]] = None  # Those that the Replica may belong to, or None for any.
+        self._is_certain = False  # A restore proves nothing, because a constructor may make one while another group has a call.
+
+    def leave_all_groups(self) -> None:
+        """Notes that the Replica is a copy which no group of this process executes."""
+        self._groups, self._is_certain = set(), True
+
+    def _candidates(self, calls: list[_Call]) -> list[_Call]:
+        return self._own(calls) if self._is_certain else calls
 
     def _own(self, calls: list[_Call]) -> list[_Call]:
         return [call for call in calls if self._groups is None or call.group in self._groups]
@@ -62,15 +70,15 @@ class GroupFinder:
         if not hosts:
             return LEVEL_MAX
         calls = _open_calls()
-        own = self._own(calls)
+        own = self._candidates(calls)
         if len(own) != 1:
             own = [call for call in calls if call.executes(index, time)] or own
-        self._groups = {call.group for call in own}
+        self._groups, self._is_certain = {call.group for call in own}, True
         return _level_of(own)
 
     def level_of_restore(self) -> Optional[int]:
         """Returns None if the level stays."""
-        if not (own := self._own(_open_calls())):
+        if not (own := self._candidates(_open_calls())):
             return None
         self._groups = {call.group for call in own}
         return _level_of(own)

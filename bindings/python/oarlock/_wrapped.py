@@ -81,7 +81,8 @@ class Wrappable(StateHolder):
         """Rises to the group's level. For a wrapped class, only an entry may do that, because other calls come at different
         times on each replica."""
         if self._is_unattached():
-            is_from_feed = hasattr(entry, "chain")  # A reader's copy belongs to no group of this process.
+            if is_from_feed := hasattr(entry, "chain"):
+                self._finder.leave_all_groups()
             self._follow_group(LEVEL_MAX if is_from_feed else self._finder.level_of_entry(entry.index, entry.time))
             return
         if not self._is_wrapped or running.host_level is None or running.host_level < LEVEL_RELOAD:

@@ -156,6 +156,21 @@ def test_a_class_that_belongs_to_no_group_keeps_the_newest_level_beside_an_old_g
         assert not keeps_refused_row(copy, oarlock.FeedItem(*entry_of(7)))
 
 
+def test_a_restore_beside_an_old_group_does_not_bind_a_class_to_that_group():
+    old, own, entry = Host(), Host(), entry_of(1)
+    replica = restored(old, 2, snapshot_of(oarlock.Replica(Library)))
+    with open_call(old, 2), open_call(own, 3, entries=[entry]):
+        assert not keeps_refused_row(replica, entry)
+
+
+def test_a_copy_from_the_feed_keeps_its_level_in_a_read_beside_an_old_group():
+    copy = oarlock.Replica(Library)
+    copy.apply(oarlock.FeedItem(*entry_of(1, number=2)))
+    answer = copy.query(encoded("late"))
+    with open_call(Host(), 2):
+        assert copy.query(encoded("late")) == answer
+
+
 def test_a_plain_object_has_old_rules_only_if_all_open_calls_have_them():
     def keeps_row():
         library = Library()
