@@ -95,3 +95,29 @@ def test_a_call_with_such_a_field_stops_no_replica_at_level_3():
     entry = first_run("argument", replica_of("argument", unchecked=["Part.ounces"]))
     with machine_thread(3):
         assert b"TypeError: Part has no Ounces" in replica_of("argument").apply(entry)
+
+
+@attrs.define
+class Sack:
+    grams: int
+
+    @functools.cached_property
+    def pounds(self):  # Without an annotation, it never was a field.
+        return self.grams // 454
+
+
+@pytest.mark.parametrize("text", ["this shelf has no ounces", "Crate has no Ounces", "Sack has no Pounds"])
+def test_an_error_of_the_application_about_that_name_stays_a_refusal(text):
+    @oarlock.replicated
+    class Shelf:
+        def __init__(self):
+            self.parts: list[Part] = []
+            self.sacks: list[Sack] = []
+
+        @oarlock.command
+        def weigh(self) -> None:
+            raise TypeError(text)
+
+    with machine_thread(2):
+        replica = oarlock.Replica(Shelf)
+        assert text.encode() in replica.apply(oarlock.Entry(1, 1, 1, replica.model.methods["weigh"].encode_call((), {})))

@@ -24,8 +24,14 @@ def _former_field(t: Type, name: str, is_in_rows: bool) -> _FormerField:
     cure = f'at level 3 and after `oarlock snapshot`, a release of its own can pass dropped=["{where}"]'
     if is_in_rows:
         cure = "the rows of a Table must keep that field"
-    mention = rf"\b(has no|has the field|have the field|has the attribute) ({name}|{go_name(name)})\b|\b{re.escape(where)} is not a field"
+    # These are oarlock's own words. An application's error about the same name must stay a refusal.
+    owner, field = re.escape(t.cls.__name__), f"({name}|{go_name(name)})"
+    mention = rf"\b{owner} has no {field}\b|\b(has|have) the (field|attribute) {field}, which\b|\b{owner}\.{name} is not a field"
     return _FormerField(f"{t.path} field={go_name(name)}", mention, Finding(where, f"{problem}: {cure}"))
+
+
+def _is_annotated(cls: type, name: str) -> bool:
+    return any(name in getattr(base, "__annotations__", ()) for base in cls.__mro__)
 
 
 class FormerFields:
@@ -39,7 +45,7 @@ class FormerFields:
             for t in types
             if t.layout
             for name, function in caches_of(t.cls).items()
-            if function and name not in t.keys and go_name(name) not in t.dropped
+            if function and _is_annotated(t.cls, name) and name not in t.keys and go_name(name) not in t.dropped
         ]
 
     def check_schema(self, items: Container[str]) -> None:
