@@ -316,7 +316,8 @@ func (h *answerHold) waitsForPeer(now time.Duration, answer *withheldAnswer) (wa
 // conclude learns the members' builds from a check, and ends the dispute if the check has decided it.
 func (h *answerHold) conclude(check *wire.CheckRequest, own *wire.CheckReport, members raft.Membership) {
 	for i := range check.Reports {
-		if peer := &check.Reports[i]; peer.Replica != own.Replica {
+		// A peer without a plain hash may send no outcomes, so the leader must not wait for them.
+		if peer := &check.Reports[i]; peer.PlainHash != 0 && peer.Replica != own.Replica {
 			h.noteBuild(raft.Member{ID: peer.Replica.Server, Store: peer.Replica.Store}, peer.Build)
 		}
 	}
