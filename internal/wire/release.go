@@ -44,6 +44,9 @@ func majorAndMinor(version string) []int {
 // isOutdated reports whether the release in a handshake, such as "" or "0.11.0-dev", is before PeerReleaseMin. A development
 // build counts as the release that it leads to. A fork's own text that names no release is not outdated.
 func isOutdated(release string) bool {
+	if release == Release { // The network in memory asks for each message.
+		return false
+	}
 	numbers := majorAndMinor(release)
 	return release == "" || numbers != nil && slices.Compare(numbers, majorAndMinor(PeerReleaseMin)) < 0
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestOnlyAVersionBeforeThePreviousReleaseisOutdated(t *testing.T) {
+func TestOnlyAVersionBeforeThePreviousReleaseIsOutdated(t *testing.T) {
 	for _, version := range []string{"", "0.10.0", "v0.9.0", "0.9.12", "0.3.0-dev", "0.7.0-dev+3362cf49a1b2.dirty", "v0.8.0+dirty"} {
 		require.True(t, isOutdated(version), version)
 	}

@@ -9,8 +9,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// link carries one stream (control, entries or chunks) from one server to another. Its goroutine runs from the first message
-// until an end is closed: a new one for each message would have to grow its stack for the receiver's turn again.
+// link carries one stream (control, entries or chunks) from one server to another. It has a goroutine only while messages
+// are in flight.
 type link struct {
 	from, to  *Endpoint
 	direction direction
@@ -127,8 +127,18 @@ func (l *link) scheduleArrival(m raft.Message, size int, delay time.Duration, pa
 	heap.Push(&l.packets, &packet{arrives, l.packetSeq, m, size})
 }
 
-// run delivers packets at their arrival times, until an end is closed and none is left.
+// growStack makes room for a replica's turn, which the receiver runs on the link's goroutine. Growing a stack that is almost empty
+// is cheap. Growing it in several steps during the turn took a tenth of the time of a cluster's tests.
+//
+//go:noinline
+func growStack(index int) byte {
+	var room [12 << 10]byte
+	return room[index]
+}
+
+// run delivers packets at their arrival times until none is left.
 func (l *link) run() {
+	growStack(0)
 	n := l.from.network
 	for {
 		n.mu.Lock()
@@ -136,14 +146,9 @@ func (l *link) run() {
 			l.packets, l.queuedBytes = nil, 0
 		}
 		if len(l.packets) == 0 {
-			isOver := l.from.closed || l.to.closed
-			l.running = !isOver
+			l.running = false
 			n.mu.Unlock()
-			if isOver {
-				return
-			}
-			l.awaitPacket()
-			continue
+			return
 		}
 		wait := time.Until(l.packets[0].arrivesAt)
 		if wait > 0 {
@@ -157,14 +162,6 @@ func (l *link) run() {
 		if entered {
 			l.deliver(messages)
 		}
-	}
-}
-
-func (l *link) awaitPacket() {
-	select {
-	case <-l.wake:
-	case <-l.from.done:
-	case <-l.to.done:
 	}
 }
 
