@@ -14,6 +14,12 @@ lean="$lean '-toolexec=env GOGC=off GOMEMLIMIT=2GiB'"
 . scripts/overlay.sh
 export GO GOFLAGS="$lean -trimpath -buildmode=pie '-overlay=$overlay'"
 
+# with_hashicorp NAME puts the module hashicorp into one workspace with this one. Alone, it would compile and analyse oarlock again.
+with_hashicorp() {
+	GOWORK=$PWD/build/workspace/$1/go.work
+	mkdir -p "${GOWORK%/*}" && rm -f "$GOWORK" && export GOWORK && "$GO" work init "$PWD" "$PWD/hashicorp"
+}
+
 # for_bench sets the flags for checking the module bench, where speed does not matter. With cgo, it would compile Zstandard.
 for_bench() {
 	export CGO_ENABLED=0

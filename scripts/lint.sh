@@ -5,6 +5,7 @@ cd "$(dirname "$0")/.." || exit 1
 . scripts/provide.sh
 exempt=db27038b
 failed=0
+python_files=
 package_files= # Those of the Python package import each other, so one run of mypy checks them all.
 
 if [ $# -gt 0 ]; then
@@ -21,7 +22,11 @@ else
 fi
 
 lint_python() {
-	sh scripts/python.sh venv && build/venv/bin/ruff check -q --no-cache --config bindings/python/pyproject.toml "$1"
+	sh scripts/python.sh venv || return 1
+	result=0
+	build/venv/bin/ruff check -q --no-cache --config bindings/python/pyproject.toml "$@" || result=1
+	for file; do check_types "$file" || result=1; done
+	return "$result"
 }
 
 # Tests are not type-checked, because their older helpers have no types.
@@ -55,7 +60,7 @@ lint_c() (
 while IFS= read -r file <&3; do
 	case $file in
 	"") ;;
-	*.py | *.pyi) lint_python "$file" && check_types "$file" ;;
+	*.py | *.pyi) python_files="$python_files $file" ;;
 	*.c | *.h | *.cpp | *.hpp) lint_c "$file" ;;
 	.github/workflows/*) lint_workflow "$file" ;;
 	*.sh) lint_shell "$file" ;;
@@ -64,6 +69,8 @@ while IFS= read -r file <&3; do
 done 3<<END
 $files
 END
+# shellcheck disable=SC2086
+[ -z "$python_files" ] || lint_python $python_files || failed=1
 # shellcheck disable=SC2086
 [ -z "$package_files" ] || run_mypy $package_files || failed=1
 exit "$failed"

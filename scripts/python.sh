@@ -83,8 +83,11 @@ case $1 in short | slow | builds | static) part=$1 && shift ;; esac
 case $part in
 short) tests=$(files "$short_files") jobs=2 ;; # Each worker imports all files, which costs as much as a fifth of the tests.
 static) tests=$(files "$static_files") jobs=0 ;;
-slow) tests=$(files -v "$short_files|$static_files|$build_files") ;;
-builds) tests="$(files "$build_files") $examples" ;;
+slow)
+	tests=$(files -v "$short_files|$static_files|$build_files")
+	export OARLOCK_PYTHON_SEEDS="${OARLOCK_PYTHON_SEEDS:-2}" # The part builds repeats these searches in full.
+	;;
+builds) tests="$(files "$build_files") $(cd bindings/python && grep -l OARLOCK_PYTHON_SEEDS tests/test_*.py) $examples" ;;
 *) tests="tests $examples" ;;
 esac
 failed=0

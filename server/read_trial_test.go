@@ -41,7 +41,7 @@ func TestRandomHungQueriesGetOneTrial(t *testing.T) {
 			limit += 30 * electionTimeoutMax
 		}
 		t.Run(fmt.Sprint(run), func(t *testing.T) {
-			if run >= 3 {
+			if run >= 3 || takes == time.Hour {
 				slowtest.Mark(t)
 			}
 			t.Logf("%d servers, ReadFrom %d, later runs take %v, %+v", servers, from, takes, faults)

@@ -318,7 +318,8 @@ func TestSlowCallIsAnsweredAndMovesLeadershipAtMostOnce(t *testing.T) {
 	for _, c := range slowCalls {
 		for _, d := range []time.Duration{2 * time.Second, 10 * time.Second} {
 			t.Run(fmt.Sprint(c.name, " ", d), func(t *testing.T) {
-				if d > 2*time.Second && c.name != "query of the writer" {
+				isUsual := c.name == "query of the writer" || c.name == "command"
+				if d > 2*time.Second || !isUsual {
 					slowtest.Mark(t)
 				}
 				inBubble(t, func(t *testing.T) { c.check(t, []time.Duration{d, d * 9 / 10, d * 11 / 10}, 0, 100*time.Millisecond) })

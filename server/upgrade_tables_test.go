@@ -132,6 +132,7 @@ func TestRemovalWaitsExactlyWhileAReplayHasLostRows(t *testing.T) {
 
 // A member reports its program at its start, when its replay is still unconfirmed. Under a hold, that report becomes outdated.
 func TestReleaseOfAHoldNamesNoBlockerAfterACorrectRemoval(t *testing.T) {
+	slowtest.Mark(t)
 	random := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
 	for round := range 4 {
 		inBubble(t, func(t *testing.T) {

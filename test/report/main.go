@@ -147,6 +147,7 @@ const measureFlag = "-measure"
 func run(work string) error {
 	goCommand := cmp.Or(os.Getenv("GO"), "go")
 	list := exec.Command(goCommand, "list", "-m", "-f", "{{.Path}} {{.Dir}}")
+	list.Env = append(os.Environ(), "GOWORK=off") // A workspace would list all its modules.
 	list.Stderr = os.Stderr
 	listed, err := list.Output()
 	if err != nil {

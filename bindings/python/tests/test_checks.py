@@ -73,6 +73,13 @@ def check(machine, command=random_command, **settings):
     return check_state_machine(machine, command, snapshots_unchecked=True, **settings)
 
 
+# For tests of the report of a mistake that any command shows. A long run would only take long to shorten.
+SHORT_CHECKS = [
+    functools.partial(check, commands=30),
+    functools.partial(simulate, command=random_command, clusters=1, commands=30, snapshots_unchecked=True),
+]
+
+
 def test_a_correct_machine_passes_and_the_report_has_counts():
     report = check(Sum, query=[b"", b"secret"], seed=7, commands=100)
     assert report.findings == [] and report.unchecked == [] and report.checks > 10 and report.commands == 100 and report.clusters == 0
@@ -85,9 +92,9 @@ def test_a_correct_machine_passes_and_the_report_has_counts():
     assert check(Sum, [b"1", b"22", b"x"]).findings == []
 
 
-@pytest.mark.parametrize("function", [check_state_machine, functools.partial(simulate, clusters=2)])
+@pytest.mark.parametrize("function", [check_state_machine, functools.partial(simulate, clusters=1)])
 def test_without_server_threads_every_method_runs_on_the_calling_thread(function):
-    checks = functools.partial(function, command=random_command, snapshots_unchecked=True, server_threads=False)
+    checks = functools.partial(function, command=random_command, commands=50, snapshots_unchecked=True, server_threads=False)
     local = threading.local()
     local.mine = "yes"
     names = set()
@@ -338,7 +345,7 @@ def test_exceptions_from_test_code_propagate_unchanged(checks):
         assert caught.value is error
 
 
-@pytest.mark.parametrize("checks", [check, lambda machine: simulate(machine, random_command, clusters=2, snapshots_unchecked=True)])
+@pytest.mark.parametrize("checks", SHORT_CHECKS)
 @pytest.mark.parametrize("error", [SystemExit(0), SystemExit(3), GeneratorExit()])
 @pytest.mark.parametrize("method", ["apply", "snapshot", "restore", "expire"])
 def test_system_exit_in_a_machine_fails_the_check(method, error, checks):
@@ -354,7 +361,7 @@ def test_system_exit_in_next_due_or_state_hash_raises_state_machine_error(method
     assert isinstance(caught.value.__cause__, SystemExit)
 
 
-@pytest.mark.parametrize("checks", [check, lambda machine: simulate(machine, random_command, clusters=2, snapshots_unchecked=True)])
+@pytest.mark.parametrize("checks", SHORT_CHECKS)
 def test_a_query_may_raise_but_must_not_return_a_str(checks):
     with pytest.raises(CheckFailed, match=r'(?s)the query .* got no answer: .*query returned str, but must return bytes or None') as caught:
         checks(type("Machine", (Sum,), {"query": lambda *_: "seven"}))

@@ -441,15 +441,16 @@ def test_opening_and_closing_servers_leaks_nothing_even_under_signals(make_confi
     def count_open_files():
         return len(os.listdir("/proc/self/fd"))
 
+    count = 100 * int(os.environ.get("OARLOCK_PYTHON_SEEDS", "10"))  # Only the full count shows a small leak of memory.
     run_server(0)
     before, files_before = oarlock.debug_counts(), count_open_files()
     handler = signal.signal(signal.SIGALRM, lambda *_: arrived.append(1))
     try:
-        for i in range(1000):
+        for i in range(count):
             run_server(i)
-            if i == 200:
+            if i == count // 5:
                 early = resident_bytes()
-            if i == 500:
+            if i == count // 2:
                 signal.setitimer(signal.ITIMER_REAL, 0.002, 0.002)
     finally:
         signal.setitimer(signal.ITIMER_REAL, 0)

@@ -290,7 +290,7 @@ def test_subclasses_attributes_and_class_defaults_have_the_bytes_hashes_and_prob
 
 @since("0.5.0")
 def test_generated_programs_restart_in_new_processes_with_the_bytes_and_hashes_of_the_release(release, package_of_the_release):
-    stored = dict.fromkeys(range(SEED, SEED + 6))
+    stored = dict.fromkeys(range(SEED, SEED + int(os.environ.get("OARLOCK_PYTHON_SEEDS", 6))))
     for generation in range(GENERATIONS):
         ours, theirs = (
             json.loads(output_of(package, f"import generated_restarts as g; g.run_generation({generation}, {ordinary})", json.dumps(stored).encode()))
