@@ -23,22 +23,29 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-const previousLevel = wire.LevelMax - 1
+const (
+	previousLevel     = wire.LevelMax - 1
+	levelBeforeReload = wire.LevelReload - 1
+)
 
 // previousTill is a program that was built with the previous release.
 var previousTill = tillProgram{levelMax: previousLevel}
 
 // startPreviousTills starts a cluster of that program, with some sales.
 func startPreviousTills(t *testing.T, n int, options func(*server.Options)) *tills {
+	return startTillsAt(t, n, previousLevel, options)
+}
+
+func startTillsAt(t *testing.T, n int, level uint64, options func(*server.Options)) *tills {
 	c := &tills{cluster: newCluster(t, n), programs: map[raft.ServerID]tillProgram{}}
 	c.machine = func(m *member) statemachine.StateMachine { return &till{tillProgram: c.programs[m.id]} }
 	c.options = options
 	for _, m := range c.members {
-		c.programs[m.id] = previousTill
+		c.programs[m.id] = tillProgram{levelMax: level}
 	}
 	c.start()
 	c.sell(2)
-	require.EqualValues(t, previousLevel, c.settled().Level)
+	require.Equal(t, level, c.settled().Level)
 	return c
 }
 
@@ -169,16 +176,16 @@ func TestDismissalOfADifferentReplayLetsTheLevelRise(t *testing.T) {
 
 func TestLevelWaitsWhileTheReloadWouldFailOrLoseData(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := startPreviousTills(t, 3, defaultOptions)
+		c := startTillsAt(t, 3, levelBeforeReload, defaultOptions)
 		c.rollOut(byKill, tillProgram{unstorable: true})
-		requireWaits(t, c.settled(), previousLevel, "would lose data: the drawer cannot be stored")
+		requireWaits(t, c.settled(), levelBeforeReload, "would lose data: the drawer cannot be stored")
 
 		var stuck atomic.Bool
 		stuck.Store(true)
 		c.mustUpgrade(server.UpgradeHold)
 		c.rollOut(byKill, tillProgram{noSnapshot: &stuck})
 		c.mustUpgrade(server.UpgradeRelease)
-		requireWaits(t, c.settled(), previousLevel, "the drawer is stuck")
+		requireWaits(t, c.settled(), levelBeforeReload, "the drawer is stuck")
 		c.sell(1)
 		stuck.Store(false)
 		time.Sleep(time.Minute)
@@ -355,15 +362,15 @@ func (m busyTill) Apply(e statemachine.Entry) []byte {
 
 func TestCommandsContinueDuringTheTrialSnapshotOfARise(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := startPreviousTills(t, 3, defaultOptions)
+		c := startTillsAt(t, 3, levelBeforeReload, defaultOptions)
 		c.mustUpgrade(server.UpgradeHold)
 		c.machine = func(m *member) statemachine.StateMachine { return slowTill{&till{tillProgram: c.programs[m.id]}} }
 		c.rollOut(byKill, tillProgram{extra: "discounts"})
 		time.Sleep(time.Minute)
-		requireWaits(t, c.mustUpgrade(server.UpgradeRelease), previousLevel, "trial snapshot")
+		requireWaits(t, c.mustUpgrade(server.UpgradeRelease), levelBeforeReload, "trial snapshot")
 		c.sell(1)
 		status := c.leader().status().Upgrade
-		requireWaits(t, status, previousLevel, "trial snapshot")
+		requireWaits(t, status, levelBeforeReload, "trial snapshot")
 		require.Equal(t, 2, status.SchemaItems)
 		time.Sleep(2 * time.Minute)
 		require.EqualValues(t, wire.LevelMax, c.leader().machine.(slowTill).activatedAt.Load())
@@ -444,7 +451,7 @@ func TestLevelWaitsAfterAMachineWithoutReplayChecksHasDifferedInTheRollout(t *te
 func TestUnusedDefaultGroupWaitsForAGroupThatDiffersAlsoWhileThatCloses(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newGroupCluster(t, 1, 2, server.GroupOptions{InternalKeepsLevel: true})
-		programs := map[raft.GroupID]tillProgram{1: previousTill, 2: previousTill}
+		programs := map[raft.GroupID]tillProgram{1: {levelMax: wire.LevelWithoutRise}, 2: {levelMax: wire.LevelWithoutRise}}
 		c.machineOf = func(_ *member, id raft.GroupID) statemachine.StateMachine {
 			return busyTill{&till{tillProgram: programs[id]}}
 		}
@@ -459,7 +466,7 @@ func TestUnusedDefaultGroupWaitsForAGroupThatDiffersAlsoWhileThatCloses(t *testi
 		c.template.InternalKeepsLevel, programs[1], programs[2] = false, tillProgram{}, tillProgram{surcharge: 1}
 		c.startAll()
 		time.Sleep(2 * time.Minute)
-		requireWaits(t, m.statusOf(1).Upgrade, previousLevel, "in group 2, its replay differs")
+		requireWaits(t, m.statusOf(1).Upgrade, wire.LevelWithoutRise, "in group 2, its replay differs")
 
 		proposed := make(chan error, 1)
 		go func() {
@@ -470,6 +477,6 @@ func TestUnusedDefaultGroupWaitsForAGroupThatDiffersAlsoWhileThatCloses(t *testi
 		require.NoError(t, m.server.CloseGroup(t.Context(), 2))
 		require.NoError(t, <-proposed)
 		time.Sleep(time.Minute)
-		requireWaits(t, m.statusOf(1).Upgrade, previousLevel, "in group 2, its replica is not open")
+		requireWaits(t, m.statusOf(1).Upgrade, wire.LevelWithoutRise, "in group 2, its replica is not open")
 	})
 }

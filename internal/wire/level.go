@@ -3,7 +3,7 @@ package wire
 import "strings"
 
 // LevelMax is the highest level of rules that this release implements (design/upgrades.md#levels).
-const LevelMax = 3
+const LevelMax = 4
 
 // LevelWithoutRise is the highest level that an old, unused default group takes without waiting for the server's other groups.
 const LevelWithoutRise = 2
@@ -17,6 +17,9 @@ const LevelUnknown = 3
 // LevelHighShards is the level of the default group from which new shards can begin above the fencing tokens of a deleted
 // set.
 const LevelHighShards = 3
+
+// LevelSeals is the level from which seals record the right state, and the sizes of results no longer decide what executes.
+const LevelSeals = 4
 
 // Clients recognize two refusals of an upgrade by these texts, which are the same in all releases with level 2.
 const (

@@ -308,7 +308,6 @@ func TestModelWithoutAServerHasTheNewestLevel(t *testing.T) {
 		require.True(t, hasMark(t, m))
 	}
 	require.True(t, hasMark(t, model.NewWith(func(*depot) {})))
-	require.GreaterOrEqual(t, typed.LevelMax, wire.LevelMax)
 }
 
 func TestImportOfAWrappedModelHasTheLevelOfItsBackup(t *testing.T) {
@@ -316,8 +315,18 @@ func TestImportOfAWrappedModelHasTheLevelOfItsBackup(t *testing.T) {
 		m := forwarder{newDepotModel(nil).NewWith(func(d *depot) { d.Sum = 1 }).(timedModel), passWhole}
 		_, err := apply.BackupMachine(t.Context(), t.TempDir()+"/backup", m, apply.MachineBackupOptions{Level: level})
 		require.NoError(t, err)
-		require.Equal(t, level == 3, hasMark(t, m), "level %d", level)
+		require.Equal(t, level >= 3, hasMark(t, m), "level %d", level)
 	}
+}
+
+// A feed reader of 0.11.0 restores such snapshots, and refuses a mark above level 3.
+func TestWrappedModelRecordsLevel3AtLevel4(t *testing.T) {
+	model := newDepotModel(func(sight) {})
+	m := model.New()
+	m.Apply(oarlock.Entry{Index: 1, Term: 1, Level: wire.LevelSeals, Command: model.Encode(order{})})
+	state, err := snapshotOf(m)
+	require.NoError(t, err)
+	require.Contains(t, string(state), levelMark+"\x03")
 }
 
 func TestCallStackShowsEveryLevelThatChangesAWrappedModel(t *testing.T) {

@@ -99,7 +99,7 @@ static void failed_backup_leaves_no_file(void) {
     FAILS_WITH(oar_backup_machine(&bad, "file", NULL), OAR_ERR_ARGUMENT, "too high");
     bad = good, bad.version = 2;
     FAILS_WITH(oar_backup_machine(&bad, "file", NULL), OAR_ERR_ARGUMENT, "version 2");
-    bad = good, bad.level = 4;
+    bad = good, bad.level = 5;
     FAILS_WITH(oar_backup_machine(&bad, "file", NULL), OAR_ERR_ARGUMENT, "lower the level");
     bad.struct_size = offsetof(oar_backup_source, level); /* a program for ABI 1.9 */
     IS(oar_backup_machine(&bad, "missing/file", NULL), OAR_ERR_NOT_FOUND);

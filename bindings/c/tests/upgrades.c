@@ -157,7 +157,7 @@ static void entries_have_the_level_that_a_machine_without_a_schema_declares(void
     const struct {
         oar_declaration declaration;
         uint64_t level;
-    } cases[] = {{{.level_max = 0}, 3}, {{.level_max = 2}, 2}, {{.schema = no_items}, 2}, {{.schema = no_items, .level_max = 3}, 3}};
+    } cases[] = {{{.level_max = 0}, 4}, {{.level_max = 2}, 2}, {{.schema = no_items}, 2}, {{.schema = no_items, .level_max = 3}, 3}};
     for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
         struct machine m;
         oar_client *client;

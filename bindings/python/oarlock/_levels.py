@@ -6,7 +6,8 @@ here that is true only below the new level, and keep the old code behind it.
 
 from __future__ import annotations
 
-LEVEL_MAX = 3  # The highest level that this package implements.
+LEVEL_MAX = 4  # The highest level that this package implements.
+LEVEL_LAST_CHANGE = 3  # The last level that has changed the rules of a class (design/levels.md#level-4).
 LEVEL_RELOAD = 3  # A state is reloaded when it rises to this level. A wrapped class goes there straight from level 1.
 LEVEL_UNKNOWN = 3  # It applies where nothing shows the level in a server. Logs depend on it, so it never follows LEVEL_MAX.
 
@@ -67,8 +68,9 @@ class LevelRules:
         self.keeps_early_writes = level < 3
 
 
-RULES = tuple(LevelRules(level) for level in range(LEVEL_MAX + 1))
-NEWEST = RULES[LEVEL_MAX]
+NEWEST = LevelRules(LEVEL_LAST_CHANGE)
+# Levels with equal rules share one object, so a rise between them neither reloads a class nor changes its snapshots.
+RULES = tuple(LevelRules(level) if level < LEVEL_LAST_CHANGE else NEWEST for level in range(LEVEL_MAX + 1))
 
 
 def wrapped_rules(group_level: int) -> LevelRules:

@@ -60,7 +60,7 @@ class Wrappable(StateHolder):
     def _follow_group(self, level: Optional[int], keeps_state: bool = True) -> None:
         """Gives an unattached Replica the level that its group has now. Its snapshots record none, so each call must do that."""
         before = self._group.rules.level
-        if level is None or level == before:
+        if level is None or RULES[level].level == before:
             return
         is_used = not self._untouched or self._time != 0
         if keeps_state and is_used and before < LEVEL_RELOAD <= level:

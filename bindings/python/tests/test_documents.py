@@ -114,7 +114,7 @@ def test_no_deposit_fails_while_the_bank_gains_a_field(monkeypatch) -> None:
     with oarlock.testing.Cluster(lambda: oarlock.Replica(v1.Bank)) as cluster:
         client = cluster.client()
         with oarlock.connect(v2.Bank, client, timeout=TIMEOUT) as bank:
-            wait_until(lambda: client.upgrade(timeout=TIMEOUT).level == 3)
+            wait_until(lambda: client.upgrade(timeout=TIMEOUT).level == 4)
             client.upgrade(oarlock.UpgradeAction.HOLD, TIMEOUT)
             cluster.set_machine(lambda: oarlock.Replica(v2.Bank))
             for server in (1, 2, 3):

@@ -128,7 +128,7 @@ def test_a_wrapped_class_rises_at_its_first_entry_of_level_3(make_config, tmp_pa
     with oarlock.Node(config, 1, machine()) as node:
         assert fire(node) == [1, 1]
         node.upgrade(oarlock.UpgradeAction.RELEASE, TIMEOUT)
-        await_level(node, 3)
+        await_level(node, 4)
         assert peek(node) == [1, 3]
         assert first_call(node) == peek(node) == [3, 3]
         node.server.snapshot(timeout=TIMEOUT)
@@ -152,6 +152,13 @@ def test_the_package_0_10_0_keeps_a_machine_without_a_schema_at_level_2(options,
     with oarlock.Node(options(1), 1, Wrapper()).create() as node:
         await_level(node, 2)
         assert node.upgrade(timeout=TIMEOUT).level_max == 2 and ask(node) == [1, 1]
+
+
+def test_the_package_0_11_0_keeps_its_group_at_level_3(options, monkeypatch):  # noqa: F811
+    monkeypatch.setattr(_machine, "LEVEL_MAX", 3)
+    with oarlock.Node(options(1), 1, Wrapper()).create() as node:
+        await_level(node, 3)
+        assert node.upgrade(timeout=TIMEOUT).level_max == 3 and ask(node) == [3, 3]
 
 
 @pytest.mark.parametrize("machine", [Wrapper, TypedWrapper])

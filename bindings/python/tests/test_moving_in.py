@@ -81,7 +81,7 @@ def test_an_inner_call_runs_the_active_version_from_level_2(options, tmp_path, s
     for _ in range(2):  # The restart replays the entries of lower levels.
         with oarlock.serve(Orders, own, 1, timeout=TIMEOUT) as orders:
             if start == "level 1":
-                wait_until(lambda: oarlock.node_of(orders).upgrade(timeout=TIMEOUT).level == 3)
+                wait_until(lambda: oarlock.node_of(orders).upgrade(timeout=TIMEOUT).level == 4)
             assert orders.add_inside() == (ran, 7 * imports)
 
 

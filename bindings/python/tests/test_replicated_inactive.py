@@ -372,7 +372,7 @@ def test_status_has_the_note(monkeypatch):
     monkeypatch.setattr(_inactive, "WATCHED_READS_MAX", -1)
     with Cluster(lambda: oarlock.Replica(OldShop), 1) as cluster:
         client = cluster.client()
-        wait_until(lambda: client.upgrade(timeout=TIMEOUT).level == 3)
+        wait_until(lambda: client.upgrade(timeout=TIMEOUT).level == 4)
         client.upgrade(oarlock.UpgradeAction.HOLD, TIMEOUT)
         cluster.stop(1)
         cluster.set_machine(lambda: oarlock.Replica(Shop))

@@ -296,7 +296,7 @@ def asked(monkeypatch):
 
 def finalized_client(cluster):
     client = cluster.client()
-    wait_until(lambda: client.upgrade(timeout=TIMEOUT).level == 3)
+    wait_until(lambda: client.upgrade(timeout=TIMEOUT).level == 4)
     return client
 
 

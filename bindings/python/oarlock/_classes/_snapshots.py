@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from typing import Any, BinaryIO, NamedTuple, Optional
 
-from .._levels import LEVEL_MAX, LEVEL_RELOAD
+from .._levels import LEVEL_LAST_CHANGE, LEVEL_RELOAD
 from .._msgpack import Reader, pack, pack_header, unpack
 from .._values._codecs import encoder
 from .._values._generated_reader import unpack_state
@@ -60,8 +60,8 @@ def read_level(reader: BinaryIO) -> tuple[Optional[int], bytes]:
     level = int.from_bytes(reader.read(1), "big")
     if level < LEVEL_RELOAD:
         raise ValueError("the level in the snapshot is damaged")
-    if level > LEVEL_MAX:
-        raise ValueError(f"the snapshot needs level {level} of oarlock's rules, but this package implements only level {LEVEL_MAX}: upgrade oarlock")
+    if level > LEVEL_LAST_CHANGE:
+        raise ValueError(f"the snapshot needs level {level} of oarlock's rules, but a class of this package has at most level {LEVEL_LAST_CHANGE}: upgrade oarlock")
     return level, b""
 
 
