@@ -18,7 +18,8 @@ var (
 	ErrNotLeader = wire.ErrNotLeader
 	// ErrNoLeader means that no leader is known, because an election is in progress or no majority is reachable.
 	ErrNoLeader = wire.ErrNoLeader
-	// ErrBusy means that a queue is full or that a membership change cannot start yet. Try again later.
+	// ErrBusy means that a queue or the session's cache of results is full, or that a membership change cannot start yet.
+	// Try again later.
 	ErrBusy = wire.ErrBusy
 	// ErrTooManyWaiters means that a query would have to wait, but its connection or the server has reached its limit
 	// on waiting queries. The message names the setting.
@@ -53,8 +54,8 @@ var (
 	ErrNoGroup = wire.ErrNoGroup
 	// ErrSessionExpired means that the session was idle for too long or was evicted by newer sessions.
 	ErrSessionExpired = wire.ErrSessionExpired
-	// ErrSequence means that the command's sequence number is outside the range that its session accepts, or that the
-	// session has reached its limit on cached results.
+	// ErrSequence means that the command's sequence number is outside the range that its session accepts. Below
+	// level 4, it can also mean that the session has reached its limit on cached results.
 	ErrSequence = wire.ErrSequence
 	// ErrChangeOpen means that another membership change is in progress.
 	ErrChangeOpen = wire.ErrChangeOpen

@@ -88,7 +88,7 @@ var settings = []setting{
 
 	{name: "limits.sessions_max", kind: Count, doc: "Maximum number of open client sessions. A busy client has up to 16. When the limit is exceeded, the least recently used session is closed.", field: func(c *Config) any { return &c.Limits.SessionsMax }},
 	{name: "limits.session_results_max", kind: Count, doc: "Maximum number of command results that a session retains, and thus of its commands in flight. Clients use at most 256.", field: func(c *Config) any { return &c.Limits.SessionResultsMax }},
-	{name: "limits.session_result_bytes", kind: Size, doc: "Maximum total size of the results retained per session. At this limit, the session accepts no new commands until the client confirms that it has received earlier results.", field: func(c *Config) any { return &c.Limits.SessionResultBytes }},
+	{name: "limits.session_result_bytes", kind: Size, doc: "Total size of a session's retained results at which the leader accepts no new commands of that session, until the client confirms that it has received earlier results. Commands that are already in the log can exceed it.", field: func(c *Config) any { return &c.Limits.SessionResultBytes }},
 	{name: "limits.session_expiry", kind: Duration, doc: "How long a session may be idle before it expires. Measured in cluster time: a replicated clock that does not advance while there is no leader.", field: func(c *Config) any { return &c.Limits.SessionExpiryNanos }},
 	{name: "limits.result_bytes_max", kind: Size, doc: "Maximum size of a command's result or a query's answer. A larger one is replaced with the error *too large*, but a command still takes effect. An atomic command is undone and refused instead.", field: func(c *Config) any { return &c.Limits.ResultBytesMax }},
 

@@ -177,12 +177,31 @@ func TestFullResultCacheRefusesCommandsUntilTheFloorRises(t *testing.T) {
 		s := c.leader().server
 		id, err := s.OpenSession(t.Context(), group)
 		require.NoError(t, err)
+		propose := func(sequence, floor uint64, command string) error {
+			_, err := s.ProposeIn(t.Context(), sessionProposal(id, sequence, floor, command))
+			return err
+		}
+		require.NoError(t, propose(2, 1, "large 1000"))
+		require.ErrorIs(t, propose(3, 1, "no"), server.ErrBusy)
+		require.NoError(t, propose(2, 1, "large 1000"), "a retry")
+		require.NoError(t, propose(1, 1, "lowest"))
+		require.ErrorIs(t, propose(3, 2, "no"), server.ErrBusy)
+		require.NoError(t, propose(4, 3, "yes"), "its own floor releases the results")
+		require.Equal(t, []string{"large 1000", "lowest", "yes"}, ledgerOf(c.members[0].machine).commands())
+	})
+}
+
+func TestFullResultCacheSkipsCommandsBelowLevel4(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 1)
+		c.options = func(o *server.Options) { o.Group.Limits.SessionResultBytes, o.Group.InternalKeepsLevel = 1000, true }
+		s := c.start().leader().server
+		id, err := s.OpenSession(t.Context(), group)
+		require.NoError(t, err)
 		_, err = s.ProposeIn(t.Context(), sessionProposal(id, 1, 1, "large 1000"))
 		require.NoError(t, err)
 		_, err = s.ProposeIn(t.Context(), sessionProposal(id, 2, 1, "no"))
 		require.ErrorIs(t, err, server.ErrSequence)
-		_, err = s.ProposeIn(t.Context(), sessionProposal(id, 2, 2, "yes"))
-		require.NoError(t, err)
 	})
 }
 

@@ -7,7 +7,7 @@
 //	Applier.Start, Applier.Restore   bring the machine to a stored state    restore.go
 //	Applier.Execute                  execute a Batch of committed entries   batch.go, applier.go, sessions.go, durable.go
 //	Applier.Rules, Program           follow the active version and schema   rules.go
-//	Applier.Admit                    check commands on the leader           admission.go
+//	Applier.Admit                    check commands on the leader           admission.go, full_caches.go
 //	Applier.Query                    read from the machine                  applier.go
 //	Applier.View                     read from one moment, beside commands  view.go
 //	Applier.FeedView                 tell executed from dropped commands    feed.go

@@ -21,7 +21,7 @@ type PartialApplier interface {
 }
 
 // usePartialBatches enables ApplyPartial if m supports it. The session table then admits commands as if the pending
-// results were empty, and flushPartial refuses a command if the actual results have filled its session's cache.
+// results were empty, and below level 4 flushPartial refuses a command if the actual results have filled its session's cache.
 func (a *Applier) usePartialBatches(m PartialApplier) {
 	if a.partialBytes = m.PartialResultBytes(); a.partialBytes > 0 {
 		a.partial, a.sessions.declaredResultBytesMax = m, 0
@@ -31,7 +31,7 @@ func (a *Applier) usePartialBatches(m PartialApplier) {
 // flushPartial executes the pending batch through ApplyPartial. It limits each call to commands that their sessions would
 // admit however large the earlier results of that call turn out to be.
 func (a *Applier) flushPartial() error {
-	calls, limit := a.pending, int(a.sessions.limits.SessionResultBytes)
+	calls, limit := a.pending, a.sessions.skipLimit()
 	total := 0 // the size of the results so far
 	for from := 0; from < len(calls); {
 		if calls[from].cachedBytes+total >= limit && a.refuseIfCacheIsFull(calls, from) {

@@ -27,6 +27,9 @@ type sessionTable struct {
 	tokens  sessionTokens
 	// finalized reports whether the group is finalized. If so, new results are stored with their log index.
 	finalized bool
+	// ignoresSizes reports whether a session executes commands although its cache is full, as it does from level 4.
+	ignoresSizes bool
+	full         fullCaches
 }
 
 // session is the state of one client. It caches results in order of sequence number, starting at Floor, the client's
@@ -39,6 +42,7 @@ type session struct {
 	// order.
 	pendingSequences queue[uint64]
 	ended            bool // the session has been removed from the table
+	isListedAsFull   bool // sessionTable.full has the session
 	prev, next       *session
 }
 
@@ -75,7 +79,7 @@ func (t *sessionTable) admit(c wire.Command, index raft.Index, time int64) (*ses
 	if k, found := s.findResult(c.Sequence); found {
 		return s, &s.results.all[k], nil
 	}
-	if s.bytes >= int(t.limits.SessionResultBytes) && len(s.results.all) > 0 {
+	if !t.ignoresSizes && t.isFull(s) {
 		return nil, nil, fmt.Errorf("%w: session %d has a full result cache (%d bytes, starting at sequence %d): raise the floor (lowest pending sequence number) to release old results",
 			wire.ErrSequence, c.Session, s.bytes, s.Floor)
 	}
@@ -86,6 +90,7 @@ func (t *sessionTable) admit(c wire.Command, index raft.Index, time int64) (*ses
 
 // mustFlushBefore reports whether the decision of admit for c depends on results of the pending batch. The batch must
 // then be executed first. Batch boundaries differ between servers and versions, so no outcome may depend on them.
+// From level 4, only a retry has such a decision, but the limit still bounds a session's results in one batch.
 //
 // Only pending commands of the same session matter, and only those at or above c.Floor (the client's lowest pending sequence
 // number), because lower results are not cached. A client that waits for each result therefore never forces a flush.
@@ -150,6 +155,7 @@ func (t *sessionTable) storeResult(s *session, sequence uint64, index raft.Index
 	s.results.insert(k, r)
 	s.bytes += len(r.Result)
 	t.changes.putResult(s.ID, r)
+	t.noteCacheSize(s)
 }
 
 // cachedOutcome converts a cached result into the outcome that the client receives.
@@ -178,6 +184,7 @@ func (t *sessionTable) raiseFloor(s *session, floor uint64) {
 	s.results.dropFirst(k)
 	k, _ = s.findPending(floor)
 	s.pendingSequences.dropFirst(k)
+	t.noteCacheSize(s)
 }
 
 // open creates a session with the random id that the leader has chosen (drawn). If drawn is 0, the id is the entry's
@@ -276,6 +283,7 @@ func (t *sessionTable) remove(s *session) {
 	t.unlink(s)
 	delete(t.byID, s.ID)
 	s.ended = true
+	t.noteCacheSize(s)
 	t.tokens.remove(s.ID)
 	for _, r := range s.results.all {
 		t.changes.deleteResult(s.ID, r.Sequence)
@@ -307,6 +315,7 @@ func (t *sessionTable) restore(images []SessionImage) {
 	t.byID = make(map[uint64]*session, len(images))
 	t.oldest, t.newest = nil, nil
 	t.tokens.clear()
+	t.full.clear()
 	for _, image := range images {
 		s := &session{Session: image.Session, results: queue[wire.Result]{all: image.results}}
 		slices.SortFunc(s.results.all, func(a, b wire.Result) int { return cmp.Compare(a.Sequence, b.Sequence) })
@@ -315,6 +324,7 @@ func (t *sessionTable) restore(images []SessionImage) {
 		}
 		t.byID[s.ID] = s
 		t.link(s)
+		t.noteCacheSize(s)
 	}
 }
 

@@ -65,6 +65,7 @@ func (q *proposalQueue) handle(now time.Duration, in *Inputs) {
 	}
 	q.unpark(in)
 	r.quarantine.refuseProposals(in)
+	q.refuseForFullCaches(in)
 	blockBytesMax := min(r.shared.options.BlockBytesMax, blockBytesTarget)
 	for turn := 0; in.proposalsHandled < len(in.proposals); {
 		if turn >= turnBytesMax && in.maySplit {
