@@ -55,6 +55,9 @@ func keepsValue(old, next []byte) bool {
 			values[string(pair[0])] = pair[1]
 		}
 		for pair := range slices.Chunk(childrenOf(old), 2) {
+			if isDropMark(pair[0], pair[1]) {
+				continue
+			}
 			if value, found := values[string(pair[0])]; !found || !keepsValue(pair[1], value) {
 				return false
 			}

@@ -15,8 +15,8 @@ import (
 // This file takes a state from one level of rules to another (design/levels.md#go). What the levels differ in is in
 // lower_levels.go.
 
-// LevelMax is the last level that has changed a model's rules. A state that follows entries rises no further, so that
-// older releases can read its snapshots (design/levels.md#level-4).
+// LevelMax is the last level that has changed how a model treats its state. A state that follows entries rises no further, so
+// that older releases can read its snapshots (design/levels.md#level-4).
 const LevelMax = 3
 
 // Level returns the level of the rules that the state follows.

@@ -5,17 +5,23 @@ import (
 	"reflect"
 )
 
-// This file holds the rules of the levels below LevelMax, which serve only replays and held groups. Each has a predicate
-// that names the old behaviour, and is false at LevelMax. No other file decides a result by comparing levels.
+// This file holds the rules of the lower levels, which serve only replays and held groups. Each has a predicate
+// that names the old behaviour, and is false at the highest level. No other file decides a result by comparing levels.
 
 const (
 	level1 = 1 // the rules of 0.3.0; level 0 has those of 0.2.0
 	level2 = 2 // the highest of 0.10.0; a model has the same rules as at level 1
 	level3 = 3
+	level4 = 4 // only a state that gets a schema reaches it
 )
 
 // unannouncedLevelMin is the lowest level of a state that follows entries. Up to 0.10.0, it had these rules in every group.
 const unannouncedLevelMin = level2
+
+// Below level 4.
+
+// hidesEditsOfResults reports whether a command's result lacks drop marks, and a field that was renamed without a tag.
+func (s *State) hidesEditsOfResults() bool { return s.level < level4 }
 
 // Below level 3.
 

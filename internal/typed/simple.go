@@ -28,6 +28,9 @@ type simpleField struct {
 func (r *tree) simplify() {
 	r.simple = nil
 	n := r.root
+	if r.role == resultRoot && (n.dropped != nil || n.replaced != "") { // See beginAnswerFields.
+		return
+	}
 	s := &simpleType{pointer: reflect.PointerTo(n.typ), isStruct: n.kind == reflect.Struct}
 	if r.role == stateRoot || r.hasMethods || len(n.stored) >= mapCodes.fixedLimit || !s.isStruct && !s.add(n, nil, 0) {
 		return
