@@ -277,7 +277,8 @@ class SessionError(Error):
 
 
 class Incompatible(Error):
-    """The server belongs to a different cluster, or there is no protocol version that both sides support."""
+    """The server belongs to a different cluster, or there is no protocol version that both sides support. For a
+    replicated class, it also reports a result in which one of the two programs has renamed a field."""
 
     status = Status.ERR_VERSION
 

@@ -143,6 +143,7 @@ class DeclaredErrors:
             self._add(kind.__name__, cls)
         annotated = [t for _, cls in sorted(self.classes.items()) for t in _annotated_types(cls, kind, describer)]
         self.items = {*map(_item_of, self.classes.values()), *(item for t in annotated for item in items_of(t))}
+        self.annotated = annotated
         self.roots, self._loose_classes = [*annotated, *roots], describer.classes
         self._types = [*_FORM_TYPES, *_own_types(self.roots)]
 
@@ -264,6 +265,6 @@ class ActiveErrors:
 
     @functools.cached_property
     def _encoders(self) -> dict[type, Convert]:
-        own = _own_types(self._schema.restrict(self._types.of(root)) for root in self._declared.roots)
+        own = _own_types(self._schema.restrict(self._types.for_answer(root)) for root in self._declared.roots)
         active = {t.cls: t for t in own if f"{t.path} {t.kind}" in self._schema.items}
         return {t.cls: encoder(t) for t in (*_FORM_TYPES, *active.values())}

@@ -60,6 +60,7 @@ class StateHolder:
     _untouched: bool
     _version: int
     _initial_losses: InitialLosses
+    _renamed_result: str
     _without_default: list[tuple[type, str, Finding]]
 
     def __init__(self) -> None:
@@ -224,7 +225,7 @@ class StateHolder:
                 findings.append(finding)
         added = {t.option_name(name) for t in self._fields.walk() for name in t.inactive} - self._settings.keys()
         findings += [found for found in self._initial_losses.attributes if found.name in added]
-        return self._next.blocker or self.model.refusals.explain(findings)
+        return self._next.blocker or self.model.refusals.explain(findings) or self._renamed_result
 
     def _read_state(self, reader: Reader, written: _state.Written) -> Any:
         with following(self._group):

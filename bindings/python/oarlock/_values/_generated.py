@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, Optional
 from .._msgpack import pack, pack_header
 from ._after_restore import marked_names
 from ._codecs import Convert, Rules, decoder
-from ._generated_packers import Packers, is_generated
+from ._generated_packers import Packers, head_of_fields, is_generated
 from ._generator import (
     Source, counting_lines, dict_of, first_of, indented, key_type, listed, parsing_cases, scalar_classes, setting_lines, unpacking_lines,
 )  # fmt: skip
@@ -120,7 +120,7 @@ class _Reader:
 
     def read_fields(self, t: Type, depth: int) -> dict[str, str]:
         """Adds the lines that read a map. Returns an expression for each typed value, by name."""
-        self._expected += pack_header("dict", len(t.fields))
+        self._expected += head_of_fields(t, self._rules is Rules.RESULT)
         values = {}
         for field in t.fields:
             self._expected += pack(field.key)

@@ -28,6 +28,12 @@ def has_distinct_keys(t: Type) -> bool:
     return all(field.stored == field.key for field in t.fields)
 
 
+def head_of_fields(t: Type, has_marks: bool) -> bytes:
+    """Returns the bytes before the first field of an object."""
+    marks = t.drop_marks if has_marks else {}
+    return pack_header("dict", len(marks) + len(t.fields)) + b"".join(pack(key) + pack(None) for key in marks)
+
+
 def is_generated(t: Type) -> bool:
     """Reports whether the code for calls may take a class or a container apart."""
     if t.has_fields:
@@ -93,7 +99,7 @@ class Packers:
             lines.append(f"if not {constant(t.local.union(t.keys, t.inactive))}.issuperset({constant(attributes_of)}(value)): return None")
         if t.record is None:
             lines.append(f"if next({constant(itertools.repeat(True, FIRST_VALUES))}, False): {constant(progress)}.has_first_values = True")
-        pieces = [constant(pack_header("dict", len(t.fields)))]
+        pieces = [constant(head_of_fields(t, t.explains_names))]
         for field in t.fields:
             if field.name == FIELDS_SET:
                 pieces += constant(pack(field.key)), set_fields(source, t, pack)

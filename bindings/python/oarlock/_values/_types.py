@@ -21,6 +21,7 @@ KEYS = (str, int, bytes)
 MAPPINGS = (dict, collections.Counter, collections.defaultdict, collections.OrderedDict)
 LOOSE = "loose"  # The kind of a loose value, and the path of the union of all declared classes.
 RECURSIVE = "recursive:"  # The kind continues with the path that leads from the repeated type to this position.
+DROP_MARK = "-"  # With the key of a dropped field, it forms a key in an answer, whose value is None.
 UNION = "Union"  # In ``dropped`` and ``renamed``, this class stands for all unions.
 
 
@@ -122,6 +123,7 @@ class Type:
     family: str = ""  # "list" or "dict", for a loose value that is declared as a container.
     held: tuple[Type, ...] = ()  # For a whole state, the declared classes that its loose values can hold.
     parameters: tuple[Any, ...] = ()  # The int of Box[int], if the class is generic.
+    explains_names: bool = False  # The values are sent with their drop marks, and with a field that replaces an active one.
 
     @property
     def has_fields(self) -> bool:
@@ -165,6 +167,11 @@ class Type:
     def keys(self) -> dict[str, str]:
         """The keys of the fields, by name."""
         return {field.name: field.key for field in self.fields}
+
+    @functools.cached_property
+    def drop_marks(self) -> dict[str, None]:
+        """The entries that tell an older caller which fields the program has dropped, and has not renamed."""
+        return dict.fromkeys(DROP_MARK + key for key in sorted(self.dropped))
 
     @functools.cached_property
     def by_class(self) -> dict[type, Variant]:
