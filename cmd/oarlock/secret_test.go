@@ -193,6 +193,7 @@ func TestPlainServersOfTheLastReleaseReachTheSecretAndRotateItWithoutAFailedWrit
 	forLastRelease(t, func(t *testing.T, version string) {
 		m := newMixedCluster(t, version, 0)
 		m.startNew(m.startOld)
+		oarlock(t, "upgrade", "hold", m.path).succeeds(t) // The servers go back to the release below.
 		var ofClients atomic.Pointer[secret.Secret]
 		load, kept := m.startWriters(m.connect(func(o *client.Options) {
 			o.Dial = func(ctx context.Context, address string) (net.Conn, error) {
