@@ -235,7 +235,7 @@ func TestHeldStoreOfTheReleaseKeepsItsLevelUntilTheHoldEnds(t *testing.T) {
 	slowtest.Mark(t)
 	forRecordedReleases(t, "0.3.0", func(t *testing.T, version string) {
 		dir, want := unpack[bankRecording](t, version, "bank-log")
-		s := startBank(t, dir, newBank(), oarlock.Start)
+		s := startBank(t, dir, newBank(), startWith(settings{keepLevel: "false"})) // The store of 0.11.0 has that setting.
 		requireHeldAt(s, Level(version))
 		_, err := s.Upgrade(s.ctx, oarlock.UpgradeRelease)
 		require.NoError(t, err)
