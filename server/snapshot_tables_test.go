@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -13,8 +14,6 @@ import (
 	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
-	"github.com/oarlock/oarlock/internal/wire"
-	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
@@ -219,16 +218,11 @@ func (s rowServer) sellAndClose() closeOutcome {
 	s.stop()
 	stored, err := s.log.Load(group)
 	require.NoError(t, err)
-	files, err := persistentlog.OpenFiles(s.dir, persistentlog.FilesOptions{})
+	marks, err := apply.LastMarks(s.log, group, stored.First, stored.Next, stored.Next)
 	require.NoError(t, err)
-	defer func() { require.NoError(t, files.Close()) }()
-	encoded, err := files.ReadRecord(group, "check_hashes")
-	require.NoError(t, err)
-	var record wire.ReplayRecord
-	require.NoError(t, wire.DecodeClientValue(encoded, &record))
 	return closeOutcome{
 		beganSnapshot: s.costs.writes.Load() > writesBefore, hasSnapshot: stored.Snapshot.Index >= last,
-		hasHash: len(record.Hashes) > 0 && record.Hashes[len(record.Hashes)-1].Index >= last,
+		hasHash: slices.ContainsFunc(marks, func(m apply.Mark) bool { return m.Seal != nil && m.Seal.Hash.Index >= last }),
 	}
 }
 

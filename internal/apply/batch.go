@@ -72,6 +72,9 @@ func (a *Applier) Execute(batch *Batch) (done bool, err error) {
 		a.findEarlyWrites()
 		a.followFills()
 	}
+	if a.recording != nil {
+		a.recording.IsSure = a.seals.standing.IsSure()
+	}
 	if hasWaiters && err == nil {
 		a.wakeMarked()
 	}

@@ -11,11 +11,10 @@ import (
 // (design/tables.md#early-writes). It is zero if the current state does not depend on such an entry, or if all tables have
 // become active since.
 //
-// A layer only counts those writes, so the bounds are as exact as the batches. No batch may span the entry of SetReplayEnd.
+// A layer only counts those writes, so the bounds are as exact as the batches.
 type EarlyWrites struct {
-	First, Last  raft.Index
-	LastReplayed raft.Index // like Last, for the entries up to that of SetReplayEnd
-	FirstTimer   raft.Index // like First, for the writes of timers
+	First, Last raft.Index
+	FirstTimer  raft.Index // like First, for the writes of timers
 }
 
 // Exist reports whether there was an early write.
@@ -67,9 +66,6 @@ func (a *Applier) findEarlyWrites() {
 		found.FirstTimer = first
 	}
 	found.Last = a.checks.lastExecution
-	if first <= a.checks.replayEnd {
-		found.LastReplayed = found.Last
-	}
 	a.early.found.Store(&found)
 	a.gaps.EarlyWrites = true
 }

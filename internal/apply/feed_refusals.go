@@ -23,11 +23,14 @@ type Refuser interface {
 	MarksRefusals() (marks, undone bool)
 }
 
+func beginsWithReason(result []byte) bool {
+	const arrayOfTwo, emptyText = 0x92, 0xa0
+	return len(result) >= 2 && result[0] == arrayOfTwo && result[1] != emptyText
+}
+
 // isRefusal reports whether a layer's result is a refusal, and whether that command was undone.
 func (a *Applier) isRefusal(result []byte) (isRefusal, undone bool) {
-	const arrayOfTwo, emptyText = 0x92, 0xa0
-	beginsWithReason := len(result) >= 2 && result[0] == arrayOfTwo && result[1] != emptyText
-	if !beginsWithReason || a.feed.refuser == nil {
+	if !beginsWithReason(result) || a.feed.refuser == nil {
 		return false, false
 	}
 	return a.feed.refuser.MarksRefusals()

@@ -24,6 +24,9 @@ func (a *Applier) CaptureAtJump(jump raft.Index, members raft.Membership) (*Imag
 	at.Index, at.Term, at.Membership, at.MembershipIndex = uint64(jump), uint64(jump), wire.AppendMembership(nil, members), 0
 	// Clear the cluster id that is recorded for the catalog, because a later restore may use that id again.
 	at.Rules.Catalog.Cluster = raft.ClusterID{}
+	if at.Rules.Level >= wire.LevelSeals && a.durable == nil {
+		at.Trust = wire.Trust{Build: a.seals.Build}
+	}
 	return image, nil
 }
 

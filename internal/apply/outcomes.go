@@ -7,7 +7,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Outcome is what the caller of a command gets, in a form that two builds can compare (design/faulty-releases.md#answers). Its
+// Outcome is what the caller of a command gets, in a form that two builds can compare (design/seals.md#answers). Its
 // values are part of the protocol between servers. Any other than the following is the checksum of a successful result.
 type Outcome uint32
 
@@ -25,6 +25,8 @@ const outcomeBytes = 4
 type Outcomes struct {
 	Next   raft.Index `msgpack:"next,omitempty"`
 	Values []byte     `msgpack:"outcomes,omitempty"` // outcomeBytes for each entry, little-endian
+	// IsSure means that the state was known to be right after these entries.
+	IsSure bool `msgpack:"sure,omitempty"`
 	// Hashing means that a state hash delays the entries from Next on.
 	Hashing bool `msgpack:"hashing,omitempty"`
 }

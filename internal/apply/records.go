@@ -137,7 +137,8 @@ func encodeRecords(at wire.Applied, images []SessionImage) []statemachine.Record
 
 // A snapshot stream consists of a header and the state machine's own bytes. The header is a sequence of MessagePack bin
 // values with one record each. The first record is a wire.Applied, which includes the number of sessions. Each session
-// follows as a wire.Session and its wire.Result records, least recently used session first.
+// follows as a wire.Session and its wire.Result records, least recently used session first. A wire.Trust precedes them as the
+// only result of the session 0, which no client has.
 
 // recordBytesMax is the maximum size of a header record. It allows for the largest possible result.
 const recordBytesMax = 1<<31 - 1
@@ -152,6 +153,13 @@ func WriteHeader(w io.Writer, at wire.Applied, images []SessionImage) error {
 		}
 		_, err := w.Write(record)
 		return err
+	}
+	if at.Trust != (wire.Trust{}) {
+		trust, err := wire.EncodeClientValue(at.Trust)
+		if err != nil {
+			return err
+		}
+		images = append([]SessionImage{{wire.Session{Results: 1}, []wire.Result{{Result: trust}}}}, images...)
 	}
 	at.Sessions = uint32(len(images))
 	if err := put(wire.AppendApplied(nil, at)); err != nil {
@@ -203,7 +211,11 @@ func ReadHeader(r io.Reader) (at wire.Applied, images []SessionImage, err error)
 		}
 		images = append(images, image)
 	}
-	return at, images, nil
+	if len(images) > 0 && images[0].ID == 0 && len(images[0].results) == 1 {
+		err = wire.DecodeClientValue(images[0].results[0].Result, &at.Trust)
+		at.Sessions, images = at.Sessions-1, images[1:]
+	}
+	return at, images, err
 }
 
 // readRecord reads one bin value. The caller owns the result.

@@ -72,7 +72,6 @@ func (a *Applier) Restore(meta raft.SnapshotMeta) (err error) {
 			unusable, err = err, nil
 		} else {
 			a.forgetEarlyWrites()
-			a.forgetReplayedPanics()
 		}
 		return err
 	})
@@ -223,6 +222,7 @@ func (a *Applier) adoptSnapshot(meta raft.SnapshotMeta, at wire.Applied, images 
 	// Drop any record changes that were deferred until the group's first version: the restore has replaced those records.
 	a.recordChanges.records = nil
 	a.setRules(at.ActiveRules())
+	a.restoreTrust(at.Trust, meta.Index)
 	a.setUpload(wire.Upload{})
 	a.awaitsRestore, a.keptFor = false, raft.SnapshotMeta{}
 	a.sessions.limits = LimitsWithDefaults(meta.Limits)

@@ -109,6 +109,8 @@ func (a *Applier) decodeAndFinishUpload(b raft.Block, i raft.Index, body []byte)
 		a.markEntry(i)
 		a.secureFeedMarks()
 		a.advanceTo(b, i)
+		a.restoreTrust(wire.Trust{Build: a.seals.standing.Trust.Build, Overruled: a.seals.standing.Trust.Overruled}, i-1)
+		a.seals.noteChange(i)
 		receipt := []SessionImage{{Session: wire.Session{ID: u.ID, Floor: 1, UsedIndex: uint64(i), UsedTime: a.clusterTime}}}
 		at := a.stampedRecord()
 		at.Rules = from
@@ -123,7 +125,6 @@ func (a *Applier) decodeAndFinishUpload(b raft.Block, i raft.Index, body []byte)
 		}
 		a.hollow.trust()
 		a.forgetEarlyWrites()
-		a.forgetReplayedPanics()
 		a.noteDroppedByRollback()
 		a.recordChanges.records = nil // Drop the pending changes: the restore has replaced their records.
 		a.sessions.restore(receipt)

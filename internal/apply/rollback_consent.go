@@ -20,8 +20,8 @@ var errMayMerge = errors.New("a trial of Restore probably did not empty the stat
 	"make Restore discard the previous state, or restore the backup to a new cluster; if Restore is right, and only its " +
 	"snapshots do not shrink, " + consentAdvice)
 
-// RefuseDroppedData returns an error if a result of DroppedFromBackup names a field.
-func RefuseDroppedData(dropped map[string]uint64) error {
+// DescribeDroppedData names the fields in a result of DroppedFromBackup, or returns "".
+func DescribeDroppedData(dropped map[string]uint64) string {
 	var losses []string
 	for _, field := range slices.Sorted(maps.Keys(dropped)) {
 		if elements := dropped[field]; elements > 0 {
@@ -30,11 +30,17 @@ func RefuseDroppedData(dropped map[string]uint64) error {
 			losses = append(losses, field+" (which its log entries may have used)")
 		}
 	}
-	if losses == nil {
+	return strings.Join(losses, " and ")
+}
+
+// RefuseDroppedData returns an error if a result of DroppedFromBackup names a field.
+func RefuseDroppedData(dropped map[string]uint64) error {
+	losses := DescribeDroppedData(dropped)
+	if losses == "" {
 		return nil
 	}
 	return fmt.Errorf("the backup would lose the data in %s, which the program has dropped: restore it with a release that "+
-		"still has that data; to give the data up, %s", strings.Join(losses, " and "), consentAdvice)
+		"still has that data; to give the data up, %s", losses, consentAdvice)
 }
 
 // A trialCheck judges the state after a trial restore.

@@ -93,7 +93,7 @@ func (a *Applier) position() raft.SnapshotMeta {
 // snapshotRecord returns the first record of a snapshot of the current state.
 func (a *Applier) snapshotRecord() wire.Applied {
 	at := a.appliedRecord()
-	at.Rules = a.Rules()
+	at.Rules, at.Trust = a.Rules(), a.seals.standing.Trust
 	return at
 }
 

@@ -20,9 +20,6 @@ type UndonePanics struct {
 	Count uint64
 	Last  raft.Index
 	Bugs  []UndoneBug // one for each place in the code
-	// LastReplayed is like Last, for the entries that another build may have executed: see SetReplayEnd. It is zero if the
-	// state was replaced since.
-	LastReplayed raft.Index
 }
 
 // UndoneBug is the latest panic at one place in the application's code.
@@ -60,17 +57,6 @@ func (a *Applier) recordPanic(err error) {
 	found.Count, found.Last = found.Count+1, a.index
 	bug := UndoneBug{panics.Place(err), a.index, err}
 	found.Bugs = append(slices.DeleteFunc(slices.Clone(found.Bugs), func(b UndoneBug) bool { return b.Place == bug.Place }), bug)
-	if a.index <= a.checks.replayEnd {
-		found.LastReplayed = a.index
-	}
 	a.panics.found.Store(&found)
 	a.gaps.Panics = true
-}
-
-// forgetReplayedPanics must follow the replacement of the state.
-func (a *Applier) forgetReplayedPanics() {
-	if found := a.UndonePanics(); found.LastReplayed != 0 {
-		found.LastReplayed = 0
-		a.panics.found.Store(&found)
-	}
 }

@@ -50,6 +50,7 @@ func (r *Replica) performActions(a *raft.Actions) {
 	if a.Membership != nil {
 		r.membership = a.Membership.Membership
 		r.upgrades.forgetFormerMembers()
+		r.answers.updateMembers()
 		r.lastBackup.sendAgain()
 		r.emitEvent(Event{Kind: EventMembership, Index: a.Membership.Index})
 	}

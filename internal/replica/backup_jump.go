@@ -1,15 +1,19 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/internal/restore"
+	"github.com/oarlock/oarlock/internal/seal"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -22,6 +26,9 @@ type jumpWork struct {
 	space     *DiskSpace
 	group     raft.GroupID
 	index     raft.Index
+	log       persistentlog.PersistentLog
+	records   persistentlog.Records // may be nil
+	record    sealRecord            // its Finding is set if the restored state may be wrong
 
 	snapshot   raft.SnapshotMeta // the durable snapshot at the new index
 	machineErr error             // why the state machine could not produce that snapshot
@@ -36,7 +43,10 @@ func (r *Replica) newJumpWork(s raft.State) *jumpWork {
 	if index == 0 || !r.isOnlyVoter() || !isBootstrapped {
 		return nil
 	}
-	return &jumpWork{ctx: r.ctx, snapshots: r.shared.options.Snapshots, space: r.shared.Space, group: r.group.ID, index: index}
+	return &jumpWork{
+		ctx: r.ctx, snapshots: r.shared.options.Snapshots, space: r.shared.Space, group: r.group.ID, index: index,
+		log: r.shared.options.Log, records: r.shared.records(), record: sealRecord{Store: r.checks.self.Store},
+	}
 }
 
 // run executes the log, and writes the snapshot at the new index. After an error the replica must stop.
@@ -46,16 +56,13 @@ func (w *jumpWork) run(a *apply.Applier, stored apply.Stored) (err error) {
 	if err := w.reuseSnapshot(); err != nil || !w.snapshot.IsZero() {
 		return err
 	}
-	batch := &apply.Batch{From: a.Applied() + 1, To: stored.Next, Bootstrap: stored.Bootstrap}
-	for done := false; !done; {
-		if done, err = a.Execute(batch); err != nil {
-			return err
-		}
-	}
-	if batch.Retired != nil { // fail: as the only voter, this server cannot fetch a later snapshot
-		return batch.Retired
+	if err := w.execute(a, stored); err != nil {
+		return err
 	}
 	w.gaps, w.dropped = a.Gaps(), a.DroppedFromBackup()
+	if err := w.storeFinding(a.Standing().Passed); err != nil {
+		return fmt.Errorf("cannot record that the restored state may be wrong: %w", err)
+	}
 	image, err := a.CaptureAtJump(w.index, stored.Bootstrap.Membership)
 	if err != nil {
 		w.machineErr = err
@@ -69,6 +76,57 @@ func (w *jumpWork) run(a *apply.Applier, stored apply.Stored) (err error) {
 		a.KeepStateFor(w.snapshot)
 	}
 	return nil
+}
+
+// execute executes the backup's entries, and compares their last seal.
+func (w *jumpWork) execute(a *apply.Applier, stored apply.Stored) error {
+	marks, err := apply.LastMarks(w.log, w.group, a.Applied()+1, stored.Next, stored.Next)
+	if err != nil {
+		return err
+	}
+	executeTo := func(to raft.Index) (err error) {
+		batch := &apply.Batch{From: a.Applied() + 1, To: to, Bootstrap: stored.Bootstrap}
+		for done := false; !done && err == nil; {
+			done, err = a.Execute(batch)
+		}
+		return cmp.Or(err, batch.Retired) // As the only voter, this server cannot fetch a later snapshot.
+	}
+	for _, m := range slices.Backward(marks) {
+		if m.Seal != nil && m.Seal.Hash.Index > a.Applied() {
+			if err := executeTo(m.Seal.Hash.Index + 1); err != nil {
+				return err
+			}
+			a.Observe(true)
+			break
+		}
+	}
+	return executeTo(stored.Next)
+}
+
+// storeFinding records why the restored state may be wrong. That must precede the snapshot, after which no start executes the
+// entries again.
+func (w *jumpWork) storeFinding(passed *apply.PassedSeal) error {
+	found := finding{Kind: findingProgram, Index: untilDismissal}
+	switch lost := apply.DescribeDroppedData(w.dropped); {
+	case passed != nil && passed.Verdict != seal.Equal:
+		found.Text = fmt.Sprintf("this program (build %016x) executes the backup's entries up to %d differently from the program that wrote "+
+			"them (build %016x): restore the backup to a new cluster with that program", passed.Own.Build, passed.Own.Index, passed.Seal.Hash.Build)
+		if passed.Verdict == seal.Unclear {
+			found.Kind = findingDoubt
+		}
+	case lost != "":
+		found.Text = "the restore has lost the data in " + lost + ", which this program drops: restore the backup to a new cluster with a " +
+			"release that still has that data"
+	default:
+		return nil
+	}
+	found.Text += "; " + dismissAdvice
+	w.record.Finding = found
+	encoded, err := wire.EncodeClientValue(w.record)
+	if err != nil || w.records == nil {
+		return err
+	}
+	return w.records.WriteRecord(w.group, sealRecordName, encoded)
 }
 
 // reuseSnapshot sets w.snapshot if an earlier, interrupted start has already written the snapshot at the new index. It
@@ -137,7 +195,10 @@ func (w *errorKeepingWriter) Write(p []byte) (int, error) {
 // If the state machine cannot take a snapshot, the group continues at the backup's index and installJump reports a problem and
 // returns false. The backup may be the only copy of the data, and a command may be needed to make its state encodable again.
 func (r *Replica) installJump(now time.Duration, w *jumpWork) bool {
-	r.replay.reportBackup(w.gaps)
+	if w.record.Finding.Kind != 0 {
+		r.findings.set(w.record.Finding)
+	}
+	r.findings.reportBackup(w.gaps)
 	r.reportDroppedData(w.dropped)
 	if w.machineErr != nil {
 		err := fmt.Errorf("group %d continues at the index of its backup, because its state machine cannot take a snapshot: "+

@@ -291,7 +291,7 @@ func (b *rollbacks) finishJob(j *rollbackJob) {
 	if j.err != nil {
 		b.r.failRead(j.err)
 	} else if b.r.stopErr == nil {
-		b.r.replay.reportBackup(j.gaps)
+		b.r.findings.reportBackup(j.gaps)
 		if len(j.dropped) > 0 {
 			b.replayedFor = j.request.Step.Upload
 			b.r.reportReplayedData(j.dropped)

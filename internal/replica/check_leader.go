@@ -24,7 +24,7 @@ type checkLeader struct {
 	rounds   []*checkRound // the running and recent checks, oldest first
 	calls    []checkCall   // calls of Check whose check has not started yet
 
-	disputed, disputeIndex raft.Index // the latest entry whose answer waits for a check, and the index of the latest such check
+	seals sealing
 
 	dueAt        time.Duration // when the next automatic check starts; zero if nothing is unchecked
 	checkedIndex raft.Index    // the index of the latest check
@@ -50,7 +50,12 @@ type checkRound struct {
 	call      *checkCall // the waiting Check call; nil for an automatic check, or once the call is answered
 	startedAt time.Duration
 	resendAt  time.Duration
-	isDispute bool // withheld answers wait for it
+
+	isForSeal  bool // a member waits for its seal
+	isInLog    bool
+	seal       *wire.Seal
+	reportedAt time.Duration // when the leader's own report was ready
+	sealedAt   time.Duration
 }
 
 // checkPeer is another member's progress in one check.
@@ -58,6 +63,8 @@ type checkPeer struct {
 	member    raft.Member
 	seen      int // the number of reports that the member has confirmed receiving
 	repliedAt time.Duration
+	sealed    raft.Index // see wire.CheckReply
+	isHashing bool
 }
 
 const (
@@ -98,6 +105,9 @@ func (l *checkLeader) queueCall(o adminRequest) {
 // reset fails the pending calls of Check, and forgets all running and recent checks.
 func (l *checkLeader) reset(why func() error) {
 	calls, rounds := l.calls, l.rounds
+	if l.seals.next != nil {
+		rounds = append(rounds, l.seals.next)
+	}
 	*l = checkLeader{basePart: l.basePart, sequence: l.sequence}
 	for _, round := range rounds {
 		if round.call != nil {
@@ -117,15 +127,13 @@ func (l *checkLeader) turn(now time.Duration) {
 
 // lead starts the checks that are due, and advances the running ones.
 func (l *checkLeader) lead(now time.Duration) {
-	for len(l.calls) > 0 && now >= l.calls[0].startAt {
+	l.decideSeal(now)
+	for len(l.calls) > 0 && now >= l.calls[0].startAt && !l.isSealing() {
 		call := l.calls[0]
 		l.calls = l.calls[1:]
 		l.startRound(now, &checkRound{call: &call}, true)
 	}
-	if l.disputed > l.disputeIndex {
-		l.disputeIndex = max(l.disputed, l.r.tail.Next-1)
-		l.startRound(now, &checkRound{isDispute: true}, true)
-	}
+	l.startWantedSeal(now)
 	l.startDueRound(now)
 	for _, round := range l.rounds {
 		l.advanceRound(now, round)
@@ -135,12 +143,9 @@ func (l *checkLeader) lead(now time.Duration) {
 // deadline returns when the next call of Check starts. In a quiet group, it also covers the timers of automatic and
 // running checks.
 func (l *checkLeader) deadline() time.Duration {
-	r, at := l.r, raft.Never
-	if len(l.calls) > 0 {
-		at = l.calls[0].startAt
-	}
-	if l.disputed > l.disputeIndex && r.acceptsRequests() {
-		return r.now
+	r, at := l.r, l.sealDeadline()
+	if len(l.calls) > 0 && !l.isSealing() {
+		at = min(at, l.calls[0].startAt)
 	}
 	if r.inspection.isLayer && l.isAlone() { // No heartbeats cause turns.
 		for _, due := range [...]time.Duration{l.dueAt, l.hashAt} {
@@ -148,6 +153,9 @@ func (l *checkLeader) deadline() time.Duration {
 				at = min(at, due)
 			}
 		}
+	}
+	if slices.ContainsFunc(l.rounds, func(round *checkRound) bool { return round.call != nil && round.seal != nil }) {
+		at = min(at, r.now+r.group.HeartbeatInterval) // see hasSpread
 	}
 	if !r.node.Quiet() {
 		return at
@@ -165,9 +173,12 @@ func (l *checkLeader) deadline() time.Duration {
 	return at
 }
 
-// hasOpenWork reports whether a call of Check is pending.
-func (l *checkLeader) hasOpenWork() bool {
-	return len(l.calls) > 0 || slices.ContainsFunc(l.rounds, func(round *checkRound) bool { return round.call != nil })
+// hasOpenWork reports whether a call of Check or a seal is pending.
+func (l *checkLeader) hasOpenWork() bool { return l.hasCall() || l.isSealing() }
+
+func (l *checkLeader) hasCall() bool {
+	isNextCalled := l.seals.next != nil && l.seals.next.call != nil
+	return len(l.calls) > 0 || isNextCalled || slices.ContainsFunc(l.rounds, func(round *checkRound) bool { return round.call != nil })
 }
 
 func (l *checkLeader) stop(why error) { l.reset(func() error { return why }) }
@@ -175,7 +186,7 @@ func (l *checkLeader) stop(why error) { l.reset(func() error { return why }) }
 // forgetComplete drops the checks that have published the reports of all members, and have nothing left to send.
 func (l *checkLeader) forgetComplete() {
 	l.rounds = slices.DeleteFunc(l.rounds, func(round *checkRound) bool {
-		return round.call == nil && round.resendAt == raft.Never && len(round.request.Reports) > len(round.peers)
+		return round.call == nil && round != l.seals.last && round.resendAt == raft.Never && len(round.request.Reports) > len(round.peers)
 	})
 }
 
@@ -196,8 +207,9 @@ func (l *checkLeader) startDueRound(now time.Duration) {
 	switch {
 	case alone || isTurnedOff || !needsCheck:
 		l.dueAt = 0
-	case l.dueAt == 0:
-		l.dueAt = r.checks.nextTime(now + r.group.CheckInterval)
+	case l.isSealing():
+	case l.dueAt == 0 || l.dueAt > now+l.interval() && r.checks.cycle() == 0 && now >= r.checks.beginAt():
+		l.dueAt = r.checks.nextTime(now + l.interval())
 	case now >= l.dueAt && now < r.checks.beginAt():
 		l.dueAt = r.checks.nextTime(r.checks.beginAt())
 	case now >= l.dueAt && len(r.hashes.running) == 0: // wait for running hashes, or new checks could evict one whose hash is slow
@@ -206,11 +218,19 @@ func (l *checkLeader) startDueRound(now time.Duration) {
 }
 
 func (l *checkLeader) startRound(now time.Duration, round *checkRound, hash bool) {
+	if round.isInLog = l.needsEntry(round, hash); round.isInLog {
+		l.seals.next = round
+	} else {
+		l.beginRound(now, round, l.r.tail.Next-1, hash)
+	}
+}
+
+func (l *checkLeader) beginRound(now time.Duration, round *checkRound, index raft.Index, hash bool) {
 	r := l.r
 	l.sequence++
 	round.startedAt = now
-	round.request = wire.CheckRequest{ID: wire.CheckID{Term: r.term, Sequence: l.sequence}, Index: r.tail.Next - 1, Hash: hash}
-	if round.isDispute {
+	round.request = wire.CheckRequest{ID: wire.CheckID{Term: r.term, Sequence: l.sequence}, Index: index, Hash: hash}
+	if round.isForSeal {
 		round.request.Action = wire.CheckNow
 	}
 	if call := round.call; call != nil {
@@ -243,7 +263,10 @@ func (l *checkLeader) handleReply(now time.Duration, from wire.CheckReplica, rep
 	round := l.rounds[k]
 	if p := slices.IndexFunc(round.peers, func(p checkPeer) bool { return compare.ReplicaOf(p.member) == from }); p >= 0 {
 		round.peers[p].seen, round.peers[p].repliedAt = max(round.peers[p].seen, reply.Seen), now
-	} else if from != l.r.checks.self {
+		round.peers[p].sealed, round.peers[p].isHashing = max(round.peers[p].sealed, reply.Sealed), reply.Hashing
+	} else if from == l.r.checks.self {
+		round.reportedAt = now
+	} else {
 		return
 	}
 	if report := reply.Report; report != nil && report.Replica == from && compare.ReportOf(round.reports, from) == nil {
@@ -257,10 +280,10 @@ func (l *checkLeader) handleReply(now time.Duration, from wire.CheckReplica, rep
 func (l *checkLeader) handleWanted(w *wire.CheckWanted) {
 	r := l.r
 	switch {
-	case w.Disputed != 0:
-		l.disputed = max(l.disputed, w.Disputed)
+	case w.Seal != 0:
+		l.seals.wanted = max(l.seals.wanted, w.Seal)
 	case w.Now:
-		if !l.hasOpenWork() { // The member asks again if the running check does not serve it.
+		if !l.hasCall() { // The member asks again if the running check does not serve it.
 			l.queueCall(adminRequest{check: wire.CheckNow, done: unreadResult{}})
 		}
 	case w.Snapshot == 0:
@@ -281,11 +304,12 @@ func (unreadResult) Complete([]byte, error) {}
 func (l *checkLeader) advanceRound(now time.Duration, round *checkRound) {
 	age, fresh := now-round.startedAt, false
 	if l.mustPublish(round, age) {
+		round.markReports()
 		round.request.Reports, fresh = slices.Clip(round.reports), true
 		l.r.checks.conclude(&round.request)
 		l.r.checks.noteComplete(&round.request)
-		l.r.upgrades.noteCheck(&round.request)
-		l.r.upgrades.noteCheckForRise(now)
+		l.r.upgrades.notePublished(now)
+		l.sealIfUneven(round)
 	}
 	if fresh || now >= round.resendAt {
 		l.sendRound(now, round, fresh)
@@ -293,7 +317,7 @@ func (l *checkLeader) advanceRound(now time.Duration, round *checkRound) {
 	if round.call == nil {
 		return
 	}
-	if age >= checkCallTimeout || l.isRoundSettled(now, round) {
+	if age >= checkCallTimeout || l.isRoundSettled(now, round) && l.hasSpread(now, round) {
 		l.completeCall(now, round)
 	}
 }
@@ -305,24 +329,15 @@ func (l *checkLeader) mustPublish(round *checkRound, age time.Duration) bool {
 		return false
 	}
 	allHaveReported := len(round.reports) > len(round.peers) // The leader reports too, but is not among the peers.
-	if round.isDispute && l.comparesBuilds(round) {
-		return true
-	}
 	// The wait is limited, so that a member that is down cannot keep the others from comparing their states.
 	return allHaveReported || age >= l.r.checks.publishDelay()
-}
-
-// comparesBuilds reports whether a check has the reports of this leader and of another build.
-func (l *checkLeader) comparesBuilds(round *checkRound) bool {
-	isOfOtherBuild := func(report wire.CheckReport) bool { return report.Build != l.r.checks.build }
-	return compare.ReportOf(round.reports, l.r.checks.self) != nil && slices.ContainsFunc(round.reports, isOfOtherBuild)
 }
 
 // sendRound sends a check's request and reports to the members that lack them. fresh means that reports were just published.
 func (l *checkLeader) sendRound(now time.Duration, round *checkRound, fresh bool) {
 	r := l.r
 	age := now - round.startedAt
-	open := round.call != nil || age < r.checks.publishDelay()
+	open := round.call != nil || age < r.checks.publishDelay() || round == l.seals.last && l.seals.isOpen
 	round.resendAt = raft.Never
 	for _, p := range round.peers {
 		if l.needsNotice(round, p, open, fresh) {

@@ -101,11 +101,8 @@ func (q *quarantine) storeFindings(now time.Duration) {
 // be stored.
 func (q *quarantine) changeFindings(change func(*compare.Findings)) {
 	r, f := q.r, &q.findings
-	before, old, hadRefusedWrites := f.CheckRecord, q.differences, f.HasRefusedWrites()
+	before, old := f.CheckRecord, q.differences
 	change(f)
-	if q.refusal != nil && f.HasRefusedWrites() != hadRefusedWrites {
-		q.updateRefusal() // Its advice changes.
-	}
 	all := f.Differences(r.checks.self.Server)
 	q.differences = all
 	changed := !slices.EqualFunc(old, all, func(a, b wire.Difference) bool { return a.Text == b.Text && a.AcrossBuilds == b.AcrossBuilds })
@@ -169,13 +166,19 @@ func (q *quarantine) release(done Completion) {
 		q.r.answer(done, nil, fmt.Errorf("%w: too many callers are already waiting for the release of this replica", wire.ErrBusy))
 		return
 	}
-	if stopped := q.r.guard.refusal; stopped != nil {
-		q.r.answer(done, nil, fmt.Errorf("%w: a release cannot end this quarantine: %s", wire.ErrRejected, stopped.Error()))
+	r, stopped := q.r, q.r.findings.record.Finding
+	isSealed := r.seals.isInLog() && stopped.Build != 0
+	if r.findings.refusal != nil && !isSealed {
+		r.answer(done, nil, fmt.Errorf("%w: a release cannot end this quarantine: %s", wire.ErrRejected, r.findings.refusal.Error()))
 		return
 	}
-	q.r.replacement.cancel(errors.New("an operator has released the replica"))
-	if q.findings.Quarantine != 0 {
+	r.replacement.cancel(errors.New("an operator has released the replica"))
+	if q.findings.Quarantine != 0 || r.findings.refusal != nil {
 		q.set(0, true)
+		r.findings.show(stopped)
+		if r.seals.enabled && r.seals.isInLog() && r.inspection.isLayer {
+			r.checks.askForCheckNow() // Its seal gets this replica's state.
+		}
 	}
 	if q.record.dirty || q.record.writing {
 		q.record.nextCalls = append(q.record.nextCalls, done)
@@ -184,7 +187,7 @@ func (q *quarantine) release(done Completion) {
 	}
 }
 
-// updateRefusal updates whether the replica refuses requests. Call it when a quarantine, a stop by the guard or a
+// updateRefusal updates whether the replica refuses requests. Call it when a quarantine, a stop by a seal or a
 // state replacement begins or ends.
 func (q *quarantine) updateRefusal() {
 	r := q.r
@@ -192,9 +195,6 @@ func (q *quarantine) updateRefusal() {
 	switch {
 	case r.replacement.call != nil:
 		q.refusal = fmt.Errorf("%w while its state is replaced with that of server %d", wire.ErrQuarantined, r.replacement.call.from)
-	case q.findings.Quarantine != 0 && q.findings.HasRefusedWrites():
-		q.refusal = fmt.Errorf("%w: the state of server %d differed from the majority's at entry %d; use another server; %s",
-			wire.ErrQuarantined, id, q.findings.Quarantine, compare.RefusedWritesAdvice)
 	case q.findings.Quarantine != 0:
 		q.refusal = fmt.Errorf("%w: the state of server %d differed from the majority's at entry %d; use another server, and run "+
 			"`oarlock state replace %d` if the majority is right; if it is not, follow the steps in `oarlock state --help`",
@@ -202,8 +202,8 @@ func (q *quarantine) updateRefusal() {
 	default:
 		q.refusal = nil
 	}
-	r.checks.setProblem("quarantine", q.refusal) // The replay checks list the guard's cause themselves.
-	q.refusal = cmp.Or(q.refusal, r.guard.refusal)
+	r.checks.setProblem("quarantine", q.refusal) // sealFindings lists its own cause.
+	q.refusal = cmp.Or(q.refusal, r.findings.refusal)
 	r.node.Quarantine(q.refusal != nil)
 	if q.refusal == nil {
 		r.applier.Refuse(nil)
@@ -221,7 +221,7 @@ func (q *quarantine) updateRefusal() {
 func (q *quarantine) failCalls() {
 	q.r.admission.failAll(fmt.Errorf("%w: %w", wire.ErrNoLeader, q.refusal))
 	q.r.execution.failCalls(apply.UnknownError(q.refusal))
-	q.r.guard.answers.failAll(apply.UnknownError(q.refusal))
+	q.r.answers.failAll(apply.UnknownError(q.refusal))
 	q.r.reads.enterQuarantine()
 }
 
@@ -312,7 +312,20 @@ func (q *quarantine) turn(now time.Duration) {
 // noteReplacements records the replacements that a check shows, so that an archiver learns of them from any server.
 func (q *quarantine) noteReplacements(reports []wire.CheckReport) {
 	for i := range reports {
-		q.replaced.Store(max(q.replaced.Load(), uint64(reports[i].Replaced)))
+		q.noteReplaced(reports[i].Replaced)
+	}
+}
+
+func (q *quarantine) noteReplaced(index raft.Index) {
+	q.replaced.Store(max(q.replaced.Load(), uint64(index)))
+}
+
+// noteChosen follows a seal by which an operator has chosen this replica's state. The log may lead to another.
+func (q *quarantine) noteChosen(index raft.Index, isReplayed bool) {
+	q.changeFindings(func(f *compare.Findings) { f.ReplayFrom = max(f.ReplayFrom, index+1) })
+	q.distrustSnapshotsBefore(index)
+	if !isReplayed {
+		q.set(0, false)
 	}
 }
 
@@ -347,7 +360,7 @@ func (q *quarantine) hasOpenWork() bool {
 
 func (q *quarantine) addStatus(st *GroupStatus) {
 	st.Checks.Differences, st.Checks.Found = slices.Clone(q.differences), q.found
-	st.Checks.Quarantined, st.Checks.Released = q.findings.Quarantine != 0 || q.r.guard.refusal != nil, q.findings.Released
+	st.Checks.Quarantined, st.Checks.Released = q.findings.Quarantine != 0 || q.r.findings.refusal != nil, q.findings.Released
 }
 
 func (q *quarantine) stop(why error) {
@@ -369,7 +382,7 @@ func (q *quarantine) noteMessage(now time.Duration, m *raft.Message) {
 func (q *quarantine) reportWithheldSnapshot(now time.Duration) {
 	r := q.r
 	var waiting []raft.ServerID
-	if q.refusal != nil && r.guard.refusal == nil && r.role == raft.RoleLeader { // The guard has its own advice.
+	if q.refusal != nil && r.findings.refusal == nil && r.role == raft.RoleLeader { // A finding has its own advice.
 		for _, p := range r.node.Status().Progress {
 			asked := p.ID == q.snapshotAsker && now-q.snapshotAskAt < r.timeoutMax()
 			isBehindAndReachable := p.State == raft.ProgressSnapshot && p.Silent < r.timeoutMax()

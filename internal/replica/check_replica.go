@@ -31,12 +31,14 @@ type stateChecks struct {
 	count      uint64       // the number of checks in which this replica has taken part
 	concluded  wire.CheckID // the latest check in which this replica has taken part
 	index      raft.Index   // the log index of the latest concluded check
+	sealedAt   raft.Index   // the entry of the latest seal that has directly followed its check
 	decided    wire.CheckID // the latest check that decided whether to quarantine this replica
 	lastHashed hashedCheck
 	stateIndex raft.Index // the latest index at which the state was compared with another replica's
 
-	unchecked  bool          // the state was restored, and no check has followed
-	reopenedAt time.Duration // when the replica was loaded; zero if the group was new on this server
+	unchecked  bool // the state was restored, and no check has followed
+	loadedAt   time.Duration
+	reopenedAt time.Duration // like loadedAt, but zero if the group was new on this server
 	askAt      time.Duration
 	askDelay   time.Duration
 }
@@ -73,6 +75,7 @@ func (c *stateChecks) load(stored *raft.State) error {
 	r := c.r
 	m := r.group.StateMachine
 	c.self = wire.CheckReplica{Server: r.shared.identity.Server, Store: r.shared.identity.Store}
+	c.loadedAt = r.now
 	if !stored.Birth.IsZero() {
 		c.reopenedAt = r.now
 	}
@@ -143,15 +146,13 @@ func (c *stateChecks) receiveNotice(now time.Duration, m *raft.Message, body []b
 		r.checkLeader.handleReply(now, from, n.Reply)
 	case n.Wanted != nil:
 		r.checkLeader.handleWanted(n.Wanted)
+		r.answers.noteWanted(SenderOf(m), n.Wanted)
 	}
 	return nil
 }
 
 func (c *stateChecks) handleRequest(now time.Duration, request *wire.CheckRequest) {
-	reply := wire.CheckReply{ID: request.ID, Seen: len(request.Reports)}
-	if request.Action != "" {
-		c.r.replay.peers.keepWaiting(now)
-	}
+	reply := wire.CheckReply{ID: request.ID, Seen: len(request.Reports), Sealed: c.r.seals.own.Sealed, Hashing: len(c.r.hashes.running) > 0}
 	if compare.ReportOf(request.Reports, c.self) == nil {
 		own := c.findOwn(request.ID)
 		if own == nil {
@@ -196,7 +197,8 @@ func (c *stateChecks) join(now time.Duration, request *wire.CheckRequest) {
 	if request.Action == wire.CheckDismiss {
 		c.r.quarantine.changeFindings(func(f *compare.Findings) { f.Dismissed, f.Restore = max(f.Dismissed, request.Index), 0 })
 		c.r.quarantine.setSplit(0)
-		c.r.replay.dismiss(request.Index)
+		c.r.findings.dismiss()
+		c.r.panics.dismiss(request.Index)
 		c.r.upgrades.readiness.dismiss()
 	}
 	c.dispatch(now)
@@ -226,6 +228,13 @@ func (c *stateChecks) dispatch(now time.Duration) {
 			own.report.Missed = "its automatic checks are turned off"
 		case !r.hasState() || r.replacement.call != nil:
 			own.report.Missed, own.report.Retry = "its state is being restored", true
+		case r.seals.hashedAt == index && own.request.Hash && own.request.Action != wire.CheckSave: // The entry came before the request.
+			if r.seals.hashed.Index != index {
+				continue
+			}
+			c.recordObservation(own, r.seals.hashed)
+		case !own.request.HashSnapshot && r.seals.isSuperseded(index): // No caller waits for this report.
+			own.report.Missed, own.report.HashDeferred = "a later check has begun", true
 		case index+1 < r.nextToApply:
 			own.report.Missed, own.report.Retry = "it had already executed later entries", true
 		case index+1 == r.nextToApply:
@@ -244,7 +253,12 @@ func (c *stateChecks) dispatch(now time.Duration) {
 func (c *stateChecks) observe(now time.Duration, own *ownCheck) {
 	requested := own.request.Action != ""
 	hash := own.request.Hash && c.hasHasher
-	if hash && !requested && !c.r.hashes.allows(now, hashForCheck) {
+	isInLog := hash && c.r.seals.isCheck(own.request.Index)
+	isAllowed := requested || c.r.hashes.allows(now, hashForCheck)
+	if isInLog && !own.request.HashSnapshot { // The leader has kept the budget, and the seal needs this hash.
+		isAllowed = c.r.seals.mayHash()
+	}
+	if hash && !isAllowed {
 		hash, own.report.HashDeferred = false, true
 	}
 	purpose := hashForCheck
@@ -252,21 +266,16 @@ func (c *stateChecks) observe(now time.Duration, own *ownCheck) {
 		purpose = hashOnRequest
 	}
 	own.jobs++
-	c.r.hashes.addObserveJob(hash, purpose, func(now time.Duration, o apply.Observation) {
+	finish := func(now time.Duration, o apply.Observation) {
 		c.recordObservation(own, o)
-		c.r.replay.add(now, o)
-		finish := func(now time.Duration) {
-			own.jobs--
-			c.sendReportIfReady(now, own)
-		}
-		// Store the hash before `verify` returns, so that it protects against the next release. With very many groups, that
-		// would take too long.
-		if requested && c.cycle() == 0 {
-			c.r.replay.flush(now, finish)
-		} else {
-			finish(now)
-		}
-	})
+		own.jobs--
+		c.sendReportIfReady(now, own)
+	}
+	if hash && isInLog {
+		c.r.seals.hash(purpose, finish)
+	} else {
+		c.r.hashes.addObserveJob(hash, purpose, finish)
+	}
 	c.examineSnapshot(own)
 }
 
@@ -278,16 +287,14 @@ func (c *stateChecks) recordObservation(own *ownCheck, o apply.Observation) {
 	}
 	if o.HashErr != nil {
 		report.Missed = o.HashErr.Error()
-		c.r.replay.endInheritance() // No check can compare it, so an activation would wait for ever.
 	}
 	own.membership = c.r.withoutWitnesses(o.Membership)
 	report.Hashed, report.StateHash, report.Declared = o.Hashed, o.Hash, o.Declared
 	report.AttributeHash, report.Hidden, report.PlainHash = o.AttributeHash, o.Hidden, o.Plain
-	c.r.replay.rows.addToReport(own, o)
-	c.r.replay.early.addToReport(report, o)
+	c.r.seals.addToReport(report, &o)
 	if own.request.Action != "" {
 		report.Unchecked = unhashedNotes(c.r.applier.Inspection().Unhashed)
-		if entries := c.r.replay.peers.unchecked(); entries != "" && c.r.replay.peers.stage == peersMissing {
+		if entries := c.r.findings.unconfirmed; entries != "" {
 			report.Unchecked = append(report.Unchecked, fmt.Sprintf("on server %d, %s", c.self.Server, entries))
 		}
 	}
@@ -312,8 +319,8 @@ func (c *stateChecks) sendReportIfReady(now time.Duration, own *ownCheck) {
 	report.Replica, report.Build, report.HashWaitNanos = c.self, c.build, int64(max(0, r.hashes.readyAt[hashForCheck]-now))
 	report.Dismissed, report.Replaced, report.Restore = f.Dismissed, f.Replaced, f.Restore
 	report.Quarantined, report.Released, report.ReplayFrom = f.Quarantine != 0, f.Released, f.ReplayFrom
-	report.Predecessor, report.Rejected = r.replay.predecessor(), r.guard.rejectedBuild()
-	report.Confirmed, report.IsHeir = r.replay.peers.confirmed, r.replay.heir.isHeir()
+	report.Rejected = r.findings.rejectedBuild()
+	report.Quarantined = report.Quarantined || r.findings.refusal != nil && report.Rejected == 0
 	for _, p := range f.Pairs {
 		if p.Results.Through != 0 {
 			report.Results = append(report.Results, wire.CheckPair{A: p.A, B: p.B, Results: p.Results})
@@ -353,8 +360,7 @@ func (c *stateChecks) conclude(check *wire.CheckRequest) {
 		c.unchecked, c.askAt, c.askDelay = false, 0, 0
 	}
 	if check.ID.Compare(c.decided) >= 0 {
-		c.r.replay.early.conclude(check, own)
-		c.r.upgrades.readiness.noteCheck(check, own.membership)
+		c.r.upgrades.noteCheck(check, own.membership)
 		if !c.r.applier.Program().Declared() {
 			c.r.upgrades.readiness.compareBuilds(report, check.Reports)
 		}
@@ -369,14 +375,33 @@ func (c *stateChecks) conclude(check *wire.CheckRequest) {
 	if c.r.inspection.isLayer {
 		c.r.inspection.compareAttributes(report, check.Reports)
 	}
-	c.r.replay.rows.conclude(check, report)
-	c.r.replay.panics.conclude(check.Index)
-	c.r.replay.peers.conclude(check, report, own.membership.Voters)
-	c.r.guard.conclude(check, report, own.membership)
-	if c.r.guard.rejectedBuild() == 0 { // A stored quarantine would outlast the faulty build.
+	c.r.answers.noteCheck(check.Reports)
+	c.r.findings.shareDismissal(check.Reports)
+	c.r.seals.local.conclude(check, report)
+	if c.r.findings.rejectedBuild() == 0 { // A stored quarantine would outlast the faulty build.
 		c.r.quarantine.applyVerdict(compare.VerdictFor(report, check.Reports, own.membership), check.Index)
 		c.r.quarantine.judgeSplit(check, own.membership)
 	}
+}
+
+// noteSealed follows the execution of a seal for the check at index. A caller of that check waits for this.
+func (c *stateChecks) noteSealed(index raft.Index) {
+	r := c.r
+	if r.applied == index+1 { // A seal causes no check.
+		c.sealedAt = r.applied
+	}
+	for _, own := range c.own {
+		if own.request.Index == index && own.request.Action != "" && r.role != raft.RoleLeader {
+			c.notifyLeader(wire.CheckNotice{Reply: &wire.CheckReply{ID: own.request.ID, Sealed: index}})
+		}
+	}
+}
+
+// awaitsCommit reports whether a requested check waits for its entry, or for that of its seal.
+func (c *stateChecks) awaitsCommit() bool {
+	r := c.r
+	isUncommitted := len(r.seals.marks) > 0 && r.seals.marks[len(r.seals.marks)-1].Index > r.commit
+	return isUncommitted && len(c.own) > 0 && c.own[len(c.own)-1].request.Action != ""
 }
 
 // noteComplete marks a check as complete if the replica has compared the reports of all members.
@@ -405,7 +430,7 @@ func (c *stateChecks) askForCheck(now time.Duration) {
 	r := c.r
 	interval := r.group.CheckInterval
 	mayAsk := interval >= 0 && r.leader != 0 && r.restored
-	needsCheck := c.unchecked || r.applied > c.index
+	needsCheck := c.unchecked || r.applied > max(c.index, c.sealedAt)
 	switch {
 	case !mayAsk || !needsCheck:
 	case c.askAt == 0 && !c.unchecked:
@@ -439,7 +464,7 @@ func (c *stateChecks) restart(now time.Duration, j *RestoreJob) {
 	c.own = slices.DeleteFunc(c.own, (*ownCheck).hasReport)
 	c.unchecked, c.askAt, c.askDelay, c.lastHashed = true, 0, 0, hashedCheck{}
 	c.r.hashes.noteRestore()
-	c.r.replay.restart(j)
+	c.r.seals.restart(j)
 	c.r.upgrades.readiness.noteRestore()
 	if j.atStartup {
 		c.r.hashes.compareRestoredSnapshot(j)

@@ -9,7 +9,7 @@ import (
 )
 
 // A group is split if no majority of its voters has one state. Each new leader would then give other results, so the leader
-// rejects commands until an operator has chosen a state (design/faulty-releases.md#splits).
+// rejects commands until an operator has chosen a state (design/seals.md#splits).
 
 // splitLevelMin is the first level whose leaders all know the finding, and whose snapshots cannot make correct replicas differ.
 const splitLevelMin = 3
@@ -46,6 +46,9 @@ func (q *quarantine) splitProblem() error {
 func (q *quarantine) splitRejection() error {
 	if q.findings.Split == 0 || q.r.role != raft.RoleLeader {
 		return nil
+	}
+	if cause := q.r.answers.first.split; cause != "" {
+		return fmt.Errorf("%w: %s; %w", wire.ErrRejected, cause, q.splitProblem())
 	}
 	return fmt.Errorf("%w: %w", wire.ErrRejected, q.splitProblem())
 }

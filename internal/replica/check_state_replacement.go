@@ -86,12 +86,16 @@ func (s *stateReplacement) checkReplaceable(force bool) error {
 			wire.ErrRejected, r.checks.self.Server, compare.HiddenAdvice)
 	case compare.SameState(own, source):
 		return fmt.Errorf("%w: server %d had the same state as the leader at the latest check", wire.ErrRejected, r.checks.self.Server)
-	case compare.LacksWritesOf(source, own, last.reports):
-		return losesWritesError(r.leader, r.checks.self.Server)
-	case source.Rejected != 0:
-		return fmt.Errorf("%w: the program of the leader, server %d, differs from the previous one: start the previous program on "+
-			"every server, and run `oarlock verify`", wire.ErrRejected, r.leader)
-	case own.Rejected != 0 && !source.Quarantined: // The leader may be the only server that never had the faulty build.
+	case source.Rejected != 0 || source.Abstains && r.seals.enabled:
+		return fmt.Errorf("%w: the state of the leader, server %d, is in doubt, so the replacement could lose acknowledged writes: follow "+
+			"the advice of `oarlock status`, and run `oarlock verify`; force the replacement only to accept that loss", wire.ErrRejected, r.leader)
+	case r.findings.refusal != nil && compare.IsQuorum(last.membership, func(m raft.Member) bool {
+		one := compare.ReportOf(last.reports, compare.ReplicaOf(m))
+		return one != nil && compare.SameState(one, own)
+	}):
+		return fmt.Errorf("%w: a majority of the voters has the state of server %d: compare the states with `oarlock state save`, and "+
+			"force the replacement only if the leader's is right", wire.ErrRejected, r.checks.self.Server)
+	case r.findings.refusal != nil && !source.Quarantined: // The leader has the sealed state.
 	case !compare.IsMajority(last.membership, last.reports, func(one *wire.CheckReport) bool { return compare.SameState(one, source) }):
 		var missing []raft.ServerID
 		for _, v := range slices.Concat(last.membership.Voters, last.membership.Outgoing) {
@@ -241,11 +245,4 @@ func (s *stateReplacement) keepStateBeforeInstall(now time.Duration, j *FetchJob
 	}
 	r.fetcher.postpone(j)
 	return true
-}
-
-// losesWritesError refuses to replace the state of target with that of a leader which has refused early writes.
-func losesWritesError(leader, target raft.ServerID) error {
-	return fmt.Errorf("%w: at the latest check, the leader, server %d, had refused writes %s, and server %d had completed them, "+
-		"so the replacement would lose them: start the previous program on every server, and run `oarlock verify`; force the "+
-		"replacement only to accept that loss", wire.ErrRejected, leader, wire.EarlyWriteCause, target)
 }

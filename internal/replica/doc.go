@@ -30,5 +30,6 @@
 //	shard                        the catalog and the shards
 //	upgrade                      levels, versions and schemas
 //	check                        comparisons of states and logs, and the quarantine
+//	seal                         the right state, and what a replica may do before it is known
 //	status                       the status, problems and measurements
 package replica

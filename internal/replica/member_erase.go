@@ -115,7 +115,7 @@ func (s *Shared) removeGroupFiles(id raft.GroupID, names ...string) error {
 		}
 	}
 	if records, ok := snapshots.(persistentlog.Records); ok {
-		own := []string{wire.CheckRecordName, snapshotHashesRecord, checkHashesRecord, lastBackupRecord, contradiction.RecordName, lineage.RecordName}
+		own := []string{wire.CheckRecordName, snapshotHashesRecord, oldRecordName, sealRecordName, lastBackupRecord, contradiction.RecordName, lineage.RecordName}
 		for _, name := range slices.Concat(apply.StateRecords(), own, names) {
 			if err := records.DeleteRecord(id, name); err != nil {
 				return err

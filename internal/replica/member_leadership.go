@@ -214,7 +214,7 @@ func (t *leadershipTransfers) startForShutdown(now time.Duration, o adminRequest
 // Knowing the leader means that clients can be redirected, and that this server's vote is no longer needed. Without a
 // majority no leader is elected, so the wait ends after two election timeouts.
 func (t *leadershipTransfers) turn(now time.Duration) {
-	settled := t.r.leader != 0 && !t.r.inflight.hasWaiters() && !t.r.guard.answers.isPending()
+	settled := t.r.leader != 0 && !t.r.inflight.hasWaiters() && !t.r.answers.isPending()
 	waited := t.awaitingLeader
 	t.awaitingLeader = nil
 	for _, o := range waited {

@@ -51,8 +51,8 @@ var replicaNotices = map[NoticeTopic]func(r *Replica, m *raft.Message, body []by
 	topicSuccessor:      func(r *Replica, m *raft.Message, b []byte) error { return r.successor.receive(r.now, m, b) },
 	topicTrial:          func(r *Replica, m *raft.Message, b []byte) error { return r.trials.receive(r.now, m, b) },
 	topicLineage:        func(r *Replica, m *raft.Message, b []byte) error { return r.lineage.receive(m, b) },
-	topicOutcomeRequest: func(r *Replica, m *raft.Message, b []byte) error { return r.guard.outcomes.receive(m, b) },
-	topicOutcomes:       func(r *Replica, m *raft.Message, b []byte) error { return r.guard.answers.receive(m, b) },
+	topicOutcomeRequest: func(r *Replica, m *raft.Message, b []byte) error { return r.outcomes.receive(m, b) },
+	topicOutcomes:       func(r *Replica, m *raft.Message, b []byte) error { return r.answers.receive(m, b) },
 	topicOldCopy:        func(r *Replica, m *raft.Message, _ []byte) error { r.node.Suspected(m); return nil },
 	topicCommitRequest: func(r *Replica, m *raft.Message, _ []byte) error {
 		r.commitNotices.receiveRequest(r.now, m)

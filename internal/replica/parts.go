@@ -60,8 +60,11 @@ func (r *Replica) listParts() []part {
 		&r.lastBackup,    // shares the time of the last backup with other members
 		&r.oversized,     // entries above the size limit
 		&r.inspection,    // the problems and the additional snapshots of a typed layer
-		&r.replay,        // compares replayed entries with the checks of earlier process runs
-		&r.guard,         // keeps a faulty release from answering callers; follows the replay checks
+		&r.findings,      // stops a replica that differs from a seal
+		&r.answers,       // withholds the answers that a seal could undo
+		&r.outcomes,      // tells the leader the outcomes of commands
+		&r.seals,         // hashes at checks, and asks for the seals that the previous parts await
+		&r.panics,        // reports undone commands
 		&r.wayBack,       // keeps the data that the previous program needs; follows the parts that it reads
 		&r.snapshots,     // follows execution, so that a snapshot includes this turn's entries
 		&r.outgoing,      // streams the state to members
@@ -111,8 +114,11 @@ type namedParts struct {
 	lastBackup    lastBackup
 	oversized     oversizedEntries
 	inspection    inspection
-	replay        replayChecks
-	guard         releaseGuard
+	findings      sealFindings
+	answers       answerHold
+	outcomes      outcomeSender
+	seals         seals
+	panics        panicReports
 	wayBack       wayBack
 	snapshots     snapshotter
 	outgoing      outgoingStreams

@@ -55,7 +55,7 @@ func (c *commitNotices) request(now time.Duration) {
 	if r.leader == 0 || !hasUncommitted {
 		return
 	}
-	callerWaits := r.wantsCommits() || r.reads.waitsAboveCommit() || r.guard.outcomes.isAsked()
+	callerWaits := r.wantsCommits() || r.reads.waitsAboveCommit() || r.outcomes.isAsked() || r.seals.isAwaited() || r.checks.awaitsCommit()
 	if !callerWaits {
 		return
 	}
@@ -98,7 +98,7 @@ func (c *commitNotices) turn(now time.Duration) {
 				l.told = max(l.told, m.Commit)
 			}
 		}
-		isDue := now >= l.nextAt || r.guard.answers.awaits(l.member) // The gap would delay every write.
+		isDue := now >= l.nextAt || r.answers.awaits(l.member) // The gap would delay every write.
 		if l.told < r.commit && isDue {
 			l.told, l.nextAt = r.commit, now+commitNoticeGap
 			// Sending the current term is safe even if the entry is from an earlier term: the notice then matches no entry, and

@@ -47,7 +47,6 @@ type Shared struct {
 	commands      atomic.Uint64 // the number of commands executed by all groups
 	hashWeight    atomic.Int64  // divides the time for state hashes among the groups; see stateHashes.charge
 	savedAt       atomic.Int64  // when the log has last completed a write
-	hashRecordAt  atomic.Int64  // see reserveHashRecord
 	lineageWrites lineageWrites
 	panicLog      panicLog
 	// prepareReplay is passed on as apply.Stored.PrepareReplay. Only Open sets it, so that state machines in simulators get
@@ -171,7 +170,7 @@ type Replica struct {
 	anchors   anchorState
 
 	parts     []part   // see listParts
-	partSpace [46]part // the backing array of parts; inline for cache locality
+	partSpace [49]part // the backing array of parts; inline for cache locality
 	short     shortTurns
 	namedParts
 

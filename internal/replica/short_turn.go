@@ -22,9 +22,9 @@ const (
 func isBackground(p part) bool {
 	switch p.(type) {
 	case *membershipChanges, *leadershipTransfers, *successorSearch, *witnessRules, *identityCheck,
-		*stateReplacement, *stateChecks, *checkLeader, *stateHashes, *quarantine, *replayChecks, *contradictions, *suspension,
+		*stateReplacement, *stateChecks, *checkLeader, *stateHashes, *quarantine, *sealFindings, *contradictions, *suspension,
 		*snapshotter, *closeSnapshot, *snapshotFetcher, *outgoingStreams, *logRetention, *spaceWatch,
-		*upgrades, *inspection, *releaseGuard, *wayBack, *lastBackup, *rollbacks,
+		*upgrades, *inspection, *seals, *answerHold, *outcomeSender, *panicReports, *wayBack, *lastBackup, *rollbacks,
 		*quietMode, *gateCheck, *inflightProposals, *saveQueue, *oversizedEntries, *feedReaders, *lineageKeeper, *slowness:
 		return true
 	}

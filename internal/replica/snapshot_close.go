@@ -5,12 +5,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/raft"
 )
 
 // The next start may run a new release, which could execute old entries differently. So Close takes a snapshot of each
-// statemachine.Inspector. Where it cannot, it stores a state hash, which the next start compares (design/upgrades.md#replays).
+// statemachine.Inspector. Where it cannot, it asks for a seal, which the next start compares (design/upgrades.md#replays).
 const (
 	// A snapshot that has not been measured is assumed to take as long as hashesPerSnapshot state hashes.
 	hashesPerSnapshot = 3
@@ -53,8 +52,8 @@ type closeSnapshot struct {
 	index    raft.Index    // the last entry to protect
 	skipped  error         // set if the time was too short
 
-	led            bool // the replica has been the leader during Close, and may thus have answered later entries
-	hashedFirst    bool // hashFirst has started a hash
+	hasAskedSeal   bool
+	awaitsSeal     bool
 	tried          bool // the last snapshot was started or left out
 	starting       bool // it is being started
 	hashesSnapshot bool // the time also suffices for its hash
@@ -140,42 +139,30 @@ func (c *closeSnapshot) turn(now time.Duration) {
 	if c.compactionDue && r.hasState() && r.applied >= newest {
 		c.compact()
 	}
-	if c.begun && r.replay.enabled {
-		c.markLaterEntries(now)
-	}
+	isCovered := newest >= c.index
 	switch {
 	case c.done == nil || c.ending:
-	case !r.hasState() || newest >= c.index:
-		c.finish(now)
-	case r.applied < c.index || len(r.hashes.running) > 0:
-	case c.hashFirst(now) || r.snapshots.running:
-	case !c.startSnapshot(now):
-		c.storeHash(now)
+	case !r.hasState():
+		c.finish()
+	case c.awaitsSeal:
+	case !isCovered && (r.applied < c.index || len(r.hashes.running) > 0):
+	case c.needsSealFirst(now, isCovered) && c.startSeal(now):
+	case isCovered:
+		c.finish()
+	case r.snapshots.running || c.startSnapshot(now):
+	case !c.startSeal(now):
+		c.finish()
 	}
 }
 
-// markLaterEntries records that no caller has got this program's results for the entries that arrive during Close. The
-// next program would otherwise report them as unconfirmed after every stop under load.
-func (c *closeSnapshot) markLaterEntries(now time.Duration) {
-	r := c.r
-	c.led = c.led || r.role == raft.RoleLeader
-	if c.led {
-		r.replay.setClosed(0)
-		return
-	}
-	last := max(c.index, r.replay.replayEnd)
-	if hasLaterEntries := r.tail.Next-1 > last; !hasLaterEntries {
-		return
-	}
-	if c.reserve(now, 0, 1) {
-		r.replay.setClosed(last)
-	}
+// isOutOfTime reports whether Close must not wait for a seal any longer.
+func (c *closeSnapshot) isOutOfTime(now time.Duration) bool {
+	return c.begun && (c.r.leader == 0 || now >= c.budget.until)
 }
 
 // startSnapshot starts the last snapshot if that is possible, and reports whether it has.
 func (c *closeSnapshot) startSnapshot(now time.Duration) bool {
-	// After going back, the previous program must be able to execute the unconfirmed entries again.
-	if c.tried || c.r.applier.Rules().Level < 2 || c.r.replay.peers.mayYetDiffer() {
+	if c.tried || c.r.applier.Rules().Level < 2 {
 		return false
 	}
 	c.tried = true
@@ -195,60 +182,42 @@ func (c *closeSnapshot) startSnapshot(now time.Duration) bool {
 	return c.r.snapshots.running
 }
 
-// hashFirst starts a state hash if a snapshot of tables may outlast Close, and reports whether it has. The estimate for the
-// rows is rough, and a snapshot that began before Close has had none. The hash of tables costs little.
-func (c *closeSnapshot) hashFirst(now time.Duration) bool {
+// needsSealFirst reports whether a snapshot does not suffice. This may be the last server with the trusted build, without which the
+// others would seal their own state. Or a snapshot of tables may outlast Close, whereas their hash costs little.
+func (c *closeSnapshot) needsSealFirst(now time.Duration, isCovered bool) bool {
 	r := c.r
-	if c.hashedFirst || c.tried || !r.replay.enabled || !r.applier.Program().HasTables {
-		return false
+	if r.seals.own.IsSure() && (r.answers.isMixed() || r.outcomes.isAsked()) {
+		return true
 	}
 	isSureToFit := !r.snapshots.running && now+rowsTimeMargin*c.rowsTime() < c.budget.until
-	if isSureToFit {
+	return !isCovered && !c.tried && r.applier.Program().HasTables && !isSureToFit
+}
+
+// startSeal asks for a seal of the executed entries if that is possible, and reports whether it has.
+func (c *closeSnapshot) startSeal(now time.Duration) bool {
+	r, s := c.r, &c.r.seals
+	if c.hasAskedSeal || !s.enabled || !s.isInLog() || !s.hasUnsealed() || c.isOutOfTime(now) {
 		return false
 	}
+	c.hasAskedSeal = true
+	c.release()
 	if _, hash := c.estimate(); !c.reserve(now, hash, 1) {
+		c.skipped = ErrNoTimeForSnapshot
 		return false
 	}
-	c.hashedFirst = true
-	c.recordHash(func(now time.Duration) {
+	c.awaitsSeal = true
+	index := max(c.index, r.applied)
+	s.await(index, func() bool { return s.own.Sealed >= index }, func() {
+		c.awaitsSeal = false
 		c.release()
-		r.replay.flush(now, func(time.Duration) {})
 	})
 	return true
 }
 
-// storeHash records a state hash in place of a snapshot.
-func (c *closeSnapshot) storeHash(now time.Duration) {
-	r := c.r
-	c.release()
-	switch _, hash := c.estimate(); {
-	case !r.replay.enabled || c.hashedFirst:
-		c.finish(now)
-	case !c.reserve(now, hash, 1):
-		c.skipped = ErrNoTimeForSnapshot
-		c.finish(now)
-	default:
-		c.ending = true
-		c.recordHash(c.finish)
-	}
-}
-
-// recordHash hashes the state, adds the hash to the record of the replay checks, and calls then.
-func (c *closeSnapshot) recordHash(then func(now time.Duration)) {
-	r := c.r
-	r.hashes.addObserveJob(true, hashOnRequest, func(now time.Duration, o apply.Observation) {
-		r.replay.add(now, o)
-		if r.replay.peers.isPending() { // The hash is held back, so the next run must know which entries were this build's.
-			r.replay.setPending(r.checks.build, r.replay.lastOfOtherBuilds())
-		}
-		then(now)
-	})
-}
-
-// finish answers Close once the hashes and findings of the replay checks are stored.
-func (c *closeSnapshot) finish(now time.Duration) {
+// finish answers Close once the findings of the seals are stored.
+func (c *closeSnapshot) finish() {
 	c.ending = true
-	c.r.replay.flush(now, func(time.Duration) {
+	c.r.findings.flush(func() {
 		if c.r.wayBack.detached > c.r.snapshots.newestIndex {
 			// The file may lack data, and a recovery from the stopped server would find it.
 			c.r.wayBack.detach(0, func() { c.stop(c.skipped) })

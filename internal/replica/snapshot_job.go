@@ -182,16 +182,18 @@ func (s *snapshotter) useWritten(meta raft.SnapshotMeta, origin snapshotOrigin) 
 		s.detachWritten(meta, origin)
 		return
 	}
-	if !r.wayBack.admits(meta.Index, origin.found.Dropped) {
-		s.detachWritten(meta, origin)
-		return
-	}
-	r.hashes.storeSnapshotHash(meta)
-	if r.wayBack.isLost() { // Store the report first, so that a crash cannot hide the loss.
-		r.replay.flush(r.now, func(time.Duration) { s.written = &meta })
-	} else {
-		s.written = &meta
-	}
+	r.seals.awaitPermit(meta.Index, func() {
+		if !r.wayBack.admits(meta.Index, origin.found.Dropped) {
+			s.detachWritten(meta, origin)
+			return
+		}
+		r.hashes.storeSnapshotHash(meta)
+		if r.wayBack.isLost() { // Store the report first, so that a crash cannot hide the loss.
+			r.findings.flush(func() { s.written = &meta })
+		} else {
+			s.written = &meta
+		}
+	})
 }
 
 // detachWritten ends a snapshot to which the log must not point. The calls that wait for it succeed, and another snapshot

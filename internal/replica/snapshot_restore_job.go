@@ -32,6 +32,7 @@ type RestoreJob struct {
 	restoredIndex raft.Index    // the last entry that the restored state includes
 	nextTimer     int64
 	hasTimer      bool
+	standing      apply.Standing
 }
 
 // Lane implements Job.
@@ -67,7 +68,7 @@ func (j *RestoreJob) Step() (done bool) {
 	if j.jump != nil && !isJumpStep {
 		return false
 	}
-	j.restoredIndex = j.applier.Applied()
+	j.restoredIndex, j.standing = j.applier.Applied(), j.applier.Standing()
 	j.nextTimer, j.hasTimer = j.applier.NextDue()
 	return true
 }

@@ -51,7 +51,7 @@ func (s *snapshotter) restoreTime() time.Duration {
 func (h *stateHashes) measureAfterRestore(restored raft.SnapshotMeta) {
 	r := h.r
 	seemsSlow := time.Duration(restored.Size)*snapshotTimePerByte > time.Second
-	isNeeded := seemsSlow && r.applier.Program().HasTables && r.replay.enabled
+	isNeeded := seemsSlow && r.applier.Program().HasTables && r.seals.enabled
 	if isNeeded && r.hasState() && len(h.running) == 0 {
 		h.addObserveJob(true, hashOnRequest, func(time.Duration, apply.Observation) {})
 	}

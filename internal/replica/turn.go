@@ -78,6 +78,7 @@ func (r *Replica) feedNode(now time.Duration, in *Inputs) {
 	r.upgrades.plan(now)
 	r.admission.takeProposals(now, in)
 	r.upgrades.appendDueRules(now)
+	r.checkLeader.appendEntries(now)
 	r.retention.reclaim(now)
 	r.quarantine.appendAfterReplacement(now)
 	r.gate.recordCommit(now)
@@ -127,7 +128,7 @@ func (r *Replica) reportPeerUpdates(now time.Duration, in *Inputs) {
 		if r.group.electsEarly() {
 			r.node.PeerGone(now, peer.ID, peer.Store)
 		}
-		r.guard.answers.noteGone(peer)
+		r.answers.noteGone(peer)
 	}
 	for i := range in.Fetched {
 		f := &in.Fetched[i]

@@ -2,7 +2,6 @@ package replica
 
 import (
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/apply"
@@ -60,9 +59,10 @@ type upgradeLeaderState struct {
 	doubtedAt time.Duration // when doubted was last empty
 	checkAt   time.Duration // the earliest time for the next state check that an activation needs
 
-	doubted []wire.UpgradeBlocker // see replayBlockers and tableBlockers
-	tables  *tableCheck           // nil unless a table is about to be activated
-	rise    *levelRise            // nil unless every member supports the next level
+	checkedAt time.Duration         // when the reports of a state check were last published
+	isNear    bool                  // the members that block the activation need only time
+	doubted   []wire.UpgradeBlocker // see permitBlockers
+	rise      *levelRise            // nil unless every member supports the next level
 }
 
 // isBusy reports whether the leader has scheduled an entry, or waits before it decides.
@@ -273,45 +273,10 @@ func (u *upgrades) planEntry(now time.Duration, programs []memberProgram, comple
 	if complete {
 		next = u.forRecovery(active, nextRules(active, programs))
 	}
-	doubted := replayBlockers(active, next, programs)
-	if len(l.doubted) == 0 {
-		l.doubtedAt = now
-	}
-	if len(doubted) > 0 && len(l.doubted) == 0 {
-		// The leader asks again only while a doubt blocks it, so these reports may date from the members' starts. An answer
-		// without new ones would send the operator back to the previous program after a correct release.
-		l.waitUntil = max(l.waitUntil, now+u.responseTimeout())
-	}
-	l.doubted = slices.Concat(u.tableBlockers(now, next, programs), doubted)
-	if len(l.doubted) > 0 {
+	if !u.mayEndWayBack(now, !next.Equal(active), programs) {
 		next = active
-		u.awaitComparisons(now, programs)
-		u.checkHeirs(now, programs)
 	}
 	u.planActivation(now, active, next)
-}
-
-// awaitComparisons lets callers wait for an activation that the members' new builds are about to allow.
-func (u *upgrades) awaitComparisons(now time.Duration, programs []memberProgram) {
-	l := &u.leader
-	isUncompared := func(p memberProgram) bool { return p.report != nil && p.report.Uncompared }
-	if slices.ContainsFunc(programs, isUncompared) && now < l.doubtedAt+u.r.checks.usualDuration() {
-		// After a start of all servers, the first commands may already need the new rules. During a rollout, commands continue.
-		l.polling, l.pausing = true, l.pausing || !u.hasServed() && !u.hasFollowed
-	}
-}
-
-// checkHeirs asks for the state check that a voter has missed. An idle group would have none. The pauses grow, because that voter
-// may be far behind, and each check delays the commands.
-func (u *upgrades) checkHeirs(now time.Duration, programs []memberProgram) {
-	r, l := u.r, &u.leader
-	needsCheck := func(p memberProgram) bool { return p.report != nil && p.report.NeedsCheck }
-	if now < l.checkAt || !slices.ContainsFunc(programs, needsCheck) {
-		return
-	}
-	l.checkAt = now + max(r.checks.usualDuration(), now-l.doubtedAt)
-	staggersChecks := r.group.CheckInterval >= 0 && r.checks.cycle() != 0
-	r.checks.askLeader(&wire.CheckWanted{Now: !staggersChecks})
 }
 
 // planFirstRules gives a new group its first rules, once the programs of its members are known.
@@ -366,7 +331,7 @@ func (u *upgrades) planAction(now time.Duration, active wire.Rules, programs []m
 			return
 		}
 		next, _ = firstRules(programs, false) // every member implements version 1, or it would be a blocker
-		if !u.mayFinalizeTables(now, next, programs) {
+		if !u.mayFinalizeTables(now, next.Schema, programs) {
 			return
 		}
 		next.Held = u.levelZero.held
@@ -417,7 +382,11 @@ func (u *upgrades) appendDueRules(now time.Duration) {
 	if u.awaitsTimers() {
 		return
 	}
-	index, err := u.r.proposals.appendEntry(now, raft.KindUpgrade, wire.AppendUpgrade(nil, *l.due, l.dueState))
+	payload := l.dueState
+	if beginsSeals := l.due.Level >= wire.LevelSeals && !u.r.seals.isInLog(); beginsSeals && u.r.seals.enabled {
+		payload = apply.FirstTrust(u.r.checks.build)
+	}
+	index, err := u.r.proposals.appendEntry(now, raft.KindUpgrade, wire.AppendUpgrade(nil, *l.due, payload))
 	if err != nil {
 		return // the log is full or leadership is being transferred; a later turn retries
 	}
@@ -488,7 +457,7 @@ func (u *upgrades) status() wire.UpgradeStatus {
 	}
 	if u.isCaughtUpLeader() {
 		programs, complete := u.memberPrograms()
-		s.Blockers = u.withOwnTimer(append(upgradeBlockers(rules, programs), u.leader.doubted...))
+		s.Blockers = append(upgradeBlockers(rules, programs), u.leader.doubted...)
 		s.CanFinalize = !rules.Finalized() && len(s.Blockers) == 0
 		if err := u.leader.trial.err; err != nil {
 			s.Blockers = append(s.Blockers, wire.UpgradeBlocker{Server: u.r.shared.identity.Server, Reason: err.Error()})

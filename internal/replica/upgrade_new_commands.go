@@ -128,8 +128,7 @@ func (u *upgrades) nearActivation(now time.Duration) (blockers []wire.UpgradeBlo
 	if u.hasOwnItems(active.Schema) {
 		return nil, true // The entry is in the log.
 	}
-	hasHarmfulWrites := l.tables != nil && l.tables.isDone && len(l.tables.obstacles) > 0 || u.r.replay.early.problem() != nil
-	if u.r.role != raft.RoleLeader || !active.Finalized() || active.Held || hasHarmfulWrites || l.trial.err != nil {
+	if u.r.role != raft.RoleLeader || !active.Finalized() || active.Held || l.trial.err != nil {
 		return nil, false
 	}
 	programs, complete := u.memberPrograms()
@@ -141,7 +140,7 @@ func (u *upgrades) nearActivation(now time.Duration) (blockers []wire.UpgradeBlo
 			return nil, false
 		}
 	}
-	if complete && hasLastingDoubt(active, programs) {
+	if complete && hasLastingDoubt(programs) {
 		return nil, false
 	}
 	return append(blockers, l.doubted...), true
@@ -156,12 +155,4 @@ func (u *upgrades) expectsReport(now time.Duration, id raft.ServerID) bool {
 		}
 	}
 	return now < since+u.r.timeoutMax()
-}
-
-// hasLastingDoubt reports whether a member blocks the activation, although it has finished comparing its replay.
-func hasLastingDoubt(active wire.Rules, programs []memberProgram) bool {
-	compared := slices.DeleteFunc(slices.Clone(programs), func(p memberProgram) bool {
-		return !p.report.Stopped && (p.report.Comparing || p.report.Uncompared)
-	})
-	return len(replayBlockers(active, nextRules(active, programs), compared)) > 0
 }

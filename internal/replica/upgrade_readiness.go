@@ -7,25 +7,25 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/oarlock/oarlock/internal/replica/compare"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
-// A rise ends the way back to the previous release, and so to the previous program. Each replica therefore judges whether it
-// may still need that program, and tells its leader (design/upgrades.md#rises).
+// An activation and a rise end the way back to the previous program. Each replica therefore judges whether it may still need
+// that program, and tells its leader (design/seals.md#permits).
 
-// obstacle is the reason why a replica is not ready for a rise.
+// obstacle is the reason why a replica is not ready for that.
 type obstacle uint8
 
 const (
 	obstacleNone obstacle = iota
 	obstacleStopped
 	obstacleHeld
-	obstacleReplayDiffers
+	obstacleInDoubt
 	obstacleBuildDiffers
-	obstacleEarlyWrites
 	obstacleStateDiffers
 	// The remaining obstacles need only time.
 	obstacleReplaying
@@ -36,18 +36,17 @@ const (
 var obstacleTexts = [...]string{
 	obstacleStopped: "its replica has stopped after a failure: see `oarlock status`",
 	obstacleHeld:    "it is held: run `oarlock upgrade release`",
-	obstacleReplayDiffers: "its replay differs from the previous program's, or may lack rows: start the previous program, " +
-		"or accept the state with `oarlock verify --dismiss`",
+	obstacleInDoubt: "its state differs from the previous program's, or is in doubt: follow the advice of `oarlock status`, " +
+		"and start the previous program",
 	obstacleBuildDiffers: "its state hash has differed from that of the previous program: start that program, or, if only " +
 		"the hash function has changed, run `oarlock verify --dismiss`",
-	obstacleEarlyWrites:  "its program has refused writes to a table that is not active yet: see `oarlock status`",
 	obstacleStateDiffers: "the replicas have not agreed in the latest state check: run `oarlock verify`",
 	obstacleReplaying:    "it has not executed its log yet",
 	obstacleComparing:    "it is still comparing its replay with the previous program's",
 	obstacleUnchecked:    "its state has not been compared with that of all members since its start",
 }
 
-// readinessReport is the part of a programReport by which the leader raises the level. It is zero if the member is ready.
+// readinessReport is the part of a programReport by which the leader ends the way back. It is zero if the member is ready.
 type readinessReport struct {
 	Obstacle    string `msgpack:"obstacle,omitempty"`
 	EndsSoon    bool   `msgpack:"ends_soon,omitempty"` // the obstacle needs only time
@@ -61,13 +60,14 @@ type readiness struct {
 	isChecked   bool // since the state was last restored, a check has covered all full members, or found a difference
 	hasAgreed   bool // all hashes of the latest such check were equal
 	published   obstacle
+	isBlocking  bool // the leader was told of a lasting obstacle
 
 	// previous is the build of a peer in the first check with this replica's hash, or this replica's own if there was no other.
 	previous            uint64
 	differsFromPrevious bool
 }
 
-// compareBuilds remembers a difference from the previous program, for a machine that has no replay checks. At the end of a
+// compareBuilds remembers a difference from the previous program, for a machine that has no seals. At the end of a
 // faulty rollout, all its replicas may agree again, on the wrong state.
 func (s *readiness) compareBuilds(own *wire.CheckReport, reports []wire.CheckReport) {
 	if !own.Hashed || len(reports) < 2 {
@@ -92,9 +92,10 @@ func (s *readiness) dismiss() { s.differsFromPrevious = false }
 func (s *readiness) noteRestore() { s.isChecked, s.hasAgreed = false, false }
 
 // noteCheck takes the verdict from a check in which this replica has reported its current state.
-func (s *readiness) noteCheck(check *wire.CheckRequest, members raft.Membership) {
-	if agree, isDecided := compare.AllAgree(check, members); isDecided {
-		s.isChecked, s.hasAgreed = true, agree
+func (u *upgrades) noteCheck(check *wire.CheckRequest, members raft.Membership) {
+	asSealed := u.r.seals.enabled && u.r.applier.Rules().Finalized()
+	if agree, isDecided := compare.AllAgree(check, members, asSealed); isDecided {
+		u.readiness.isChecked, u.readiness.hasAgreed, u.changed = true, agree, true
 	}
 }
 
@@ -109,11 +110,11 @@ func (u *upgrades) keepsLevel() bool { return u.isHeld() || u.r.group.InternalKe
 
 func (u *upgrades) hasHigherLevel() bool { return u.r.applier.Rules().Level < u.own.LevelMax }
 
-// needsCheck reports whether a rise needs a state check that this replica lacks. One that disagreed is repeated, because the
+// needsCheck reports whether a rise or an activation needs a state check that this replica lacks. One that disagreed is repeated, because the
 // member that differed may have been removed since.
 func (u *upgrades) needsCheck() bool {
 	r := u.r
-	if u.readiness.hasAgreed || !r.checks.hasHasher || !u.hasHigherLevel() {
+	if u.readiness.hasAgreed || !r.checks.hasHasher || !u.hasHigherLevel() && !r.seals.enabled || r.checkLeader.isAlone() {
 		return false
 	}
 	isOther := func(m raft.Member) bool { return !r.isSelf(m) && !r.isWitness(m) }
@@ -124,24 +125,22 @@ func (u *upgrades) needsCheck() bool {
 func (u *upgrades) ownObstacle() obstacle {
 	r, s := u.r, &u.readiness
 	if !s.hasReplayed {
-		s.hasReplayed = r.replay.early.hasCaughtUp() && r.applied >= u.storedCommit
+		s.hasReplayed = r.seals.hasCaughtUp() && r.applied >= u.storedCommit
 	}
 	switch {
 	case r.witness.on, errors.Is(r.stopErr, wire.ErrClosed):
 		return obstacleNone
 	case r.stopErr != nil:
 		return obstacleStopped
-	case r.replay.rejectsProgram(), r.replay.stopsReplica(), r.replay.rows.isMissing(), r.replay.panics.isInDoubt():
-		return obstacleReplayDiffers
+	case r.findings.hasFinding() || r.findings.listed != nil:
+		return obstacleInDoubt
 	case s.differsFromPrevious:
 		return obstacleBuildDiffers
-	case r.replay.early.problem() != nil:
-		return obstacleEarlyWrites
 	case s.isChecked && !s.hasAgreed && !r.checkLeader.isAlone():
 		return obstacleStateDiffers
 	case !s.hasReplayed || !r.hasState():
 		return obstacleReplaying
-	case r.replay.isComparing() || r.replay.early.withholds(r.replay.early.writes()):
+	case r.seals.enabled && (r.seals.isPending() || r.findings.isInDoubt()):
 		return obstacleComparing
 	case u.needsCheck():
 		return obstacleUnchecked
@@ -149,14 +148,17 @@ func (u *upgrades) ownObstacle() obstacle {
 	return obstacleNone
 }
 
-// reportReadiness returns this member's part in the decision about a rise.
+// reportReadiness returns this member's part in the decision to end the way back.
 func (u *upgrades) reportReadiness() readinessReport {
 	r := u.r
-	if !u.hasHigherLevel() || r.witness.on {
+	if !u.hasHigherLevel() && !r.seals.enabled || r.witness.on {
 		return readinessReport{}
 	}
 	own := u.ownObstacle()
 	report := readinessReport{Obstacle: obstacleTexts[own], EndsSoon: own >= obstacleReplaying, NeedsCheck: u.needsCheck()}
+	if !u.hasHigherLevel() {
+		return report
+	}
 	if r.group.ID == raft.DefaultGroup && own == obstacleNone {
 		report.Obstacle = r.shared.obstacles.describeFirst()
 	}
@@ -175,6 +177,23 @@ type groupObstacles struct {
 
 	mu     sync.Mutex
 	groups map[raft.GroupID]obstacle
+}
+
+// blocksActivation reports whether an obstacle of this replica keeps the group from activating anything, and whether that lasts.
+func (u *upgrades) blocksActivation() (blocks, lasts bool) {
+	if !u.r.seals.enabled {
+		return false, false
+	}
+	own := u.ownObstacle()
+	return own != obstacleNone, own != obstacleNone && own < obstacleReplaying
+}
+
+// turn tells the leader of a lasting obstacle. The leader asks about the others itself, if an activation is due.
+func (u *upgrades) turn(time.Duration) {
+	if _, lasts := u.blocksActivation(); lasts != u.readiness.isBlocking {
+		u.readiness.isBlocking = lasts
+		u.reportChange()
+	}
 }
 
 // publishObstacle updates this group's element of the server's groupObstacles.

@@ -24,20 +24,15 @@ type programReport struct {
 	strictSchema []string
 	// Initial is true if this process run took part in the group's bootstrap and allows the group to take its first rules.
 	Initial bool `msgpack:"initial,omitempty"`
-	// Doubted is true if the program has tables, and its replay differs from the previous program's or is not confirmed.
-	// Unlike the rest of the report, it can end during a process run.
-	Doubted bool `msgpack:"doubted,omitempty"`
-	// Comparing is true while that doubt may still end by itself.
-	Comparing bool `msgpack:"comparing,omitempty"`
-	// Uncompared is true while a layer's new build is compared with the previous one, and Stopped if it is proven to differ.
-	// Both change during a process run.
+	// Uncompared is true while the member blocks an activation for some time, and Stopped if that lasts. NeedsCheck is true if it
+	// lacks a state check of all members. Unlike the fields above, these change during a process run.
 	Uncompared bool `msgpack:"uncompared,omitempty"`
 	Stopped    bool `msgpack:"stopped,omitempty"`
-	// NeedsCheck is true if that comparison lacks only a state check of all voters, and the member no longer asks for one.
 	NeedsCheck bool `msgpack:"needs_check,omitempty"`
-	// DoubtsPanic is true while the replay has undone an entry that the previous build may have completed.
+	// Doubted and DoubtsPanic are two further reasons for which a member of 0.11.0 blocks an activation.
+	Doubted     bool `msgpack:"doubted,omitempty"`
 	DoubtsPanic bool `msgpack:"doubts_panic,omitempty"`
-	// Build is set if the member answers an outcomeRequest.
+	// Build is set if the member passes the seals.
 	Build uint64 `msgpack:"build,omitempty"`
 	// Readiness tells whether the group may rise to the next level. It changes during a process run. 0.11.0 needs the
 	// key also for a zero value.
@@ -50,6 +45,10 @@ type programReport struct {
 
 func (p *programReport) implements(version uint64) bool {
 	return p.VersionMin <= version && version <= p.VersionMax
+}
+
+func (p *programReport) blocksActivation() bool {
+	return p.Uncompared || p.Stopped || p.Doubted || p.DoubtsPanic
 }
 
 func (p *programReport) describeVersions() string {
@@ -104,16 +103,10 @@ func (p *programReport) schemaBytes() int {
 func (u *upgrades) currentReport() (report *programReport, known bool) {
 	r, current := u.r, u.own
 	current.Readiness, current.HoldsLevelZero = u.reportReadiness(), u.levelZero.held && !r.applier.Rules().Finalized()
-	standing := r.guard.currentStanding()
-	current.Uncompared, current.Stopped, current.DoubtsPanic = standing.isUncompared, standing.isStopped, standing.doubtsPanic
-	current.NeedsCheck = standing.needsCheck
-	if r.guard.outcomes.isPossible() {
+	blocks, lasts := u.blocksActivation()
+	current.Uncompared, current.Stopped, current.NeedsCheck = blocks && !lasts, lasts, blocks && current.Readiness.NeedsCheck
+	if r.seals.enabled {
 		current.Build = r.checks.build
-	}
-	if r.applier.Program().HasTables {
-		// The replay checks begin only after the restore, so until then their silence proves nothing.
-		current.Doubted = !r.restored || r.replay.doubtsProgram()
-		current.Comparing = !r.restored || r.replay.isComparing()
 	}
 	if u.own.Schema != nil || !r.applier.Program().IsLayer() || u.own.VersionMin == u.own.VersionMax {
 		return &current, true
@@ -252,7 +245,7 @@ func (u *upgrades) receiveReport(now time.Duration, m *raft.Message, body []byte
 		report.strictSchema = wire.StrictSchema(report.Schema, report.Conditional)
 	}
 	p.report, p.reportAt, u.changed = report, now, true
-	u.r.guard.answers.noteBuild(SenderOf(m), report.Build)
+	u.r.answers.noteBuild(SenderOf(m), report.Build)
 	u.shareLevelZeroHold(SenderOf(m), report)
 	if report.Initial {
 		p.initial = report
@@ -291,7 +284,7 @@ func (u *upgrades) exchangeReports(now time.Duration, m *raft.Message) (deliver 
 // requestReport asks the sender of a response for its report, unless the leader has it.
 func (u *upgrades) requestReport(now time.Duration, m *raft.Message, p *peerProgram) {
 	// A doubt can end during a process run, so the leader keeps asking while an activation is blocked.
-	isInDoubt := p.report != nil && (p.report.Doubted || p.report.Uncompared || p.report.Stopped || p.report.DoubtsPanic)
+	isInDoubt := p.report != nil && p.report.blocksActivation()
 	awaitsEndOfDoubt := isInDoubt && len(u.leader.doubted) > 0
 	wanted := p.report == nil || awaitsEndOfDoubt
 	if wanted && now >= p.askAt {

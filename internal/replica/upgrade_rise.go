@@ -19,7 +19,6 @@ type levelRise struct {
 	askAt   time.Duration // when to ask the members for their reports again
 	checkAt time.Duration // the earliest time for the next state check
 	checked time.Duration // when the latest state check has ended
-	tables  []wire.UpgradeBlocker
 	trial   trialFailure
 
 	isTrying, hasPassedTrial bool
@@ -43,10 +42,7 @@ func (u *upgrades) planRise(now time.Duration, active wire.Rules, programs []mem
 	next.Level = active.Level + 1
 	rise := u.continueRise(now, next.Level, programs)
 	allowed := r.shared.levelLimit.allows(r.group.ID, next.Level)
-	if !active.Finalized() && allowed { // The first schema activates all tables.
-		rise.tables = u.tableBlockers(now, next, programs)
-	}
-	isReady := allowed && len(rise.tables) == 0 && len(u.readinessBlockers(programs)) == 0
+	isReady := allowed && len(u.readinessBlockers(programs)) == 0
 	u.pursueRise(now, programs, isReady)
 	needsTrial := u.reloadsAtRise() && !rise.hasPassedTrial
 	if isReady && needsTrial && now >= rise.trial.retryAt && r.snapshots.isIdle() {
@@ -104,8 +100,12 @@ func (u *upgrades) pursueRise(now time.Duration, programs []memberProgram, isRea
 	}
 }
 
-// noteCheckForRise has the members asked again, because a published check may have made them ready.
-func (u *upgrades) noteCheckForRise(now time.Duration) {
+// notePublished has the members asked again, because a published check may have made them ready.
+func (u *upgrades) notePublished(now time.Duration) {
+	u.leader.checkedAt = now
+	for i := range u.peers {
+		u.peers[i].askAt = 0
+	}
 	if rise := u.leader.rise; rise != nil {
 		rise.checked, rise.askAt = now, min(rise.askAt, now+u.r.group.HeartbeatInterval/pollsPerHeartbeat)
 	}
@@ -126,7 +126,7 @@ func (u *upgrades) isRiseNear(now time.Duration, programs []memberProgram) bool 
 		isCurrent := p.reportAt >= rise.began
 		return reason != "" && !endsSoon && isCurrent
 	}
-	hasLastingObstacle := slices.ContainsFunc(programs, isLasting) || len(rise.tables) > 0 && !u.isCheckingTables()
+	hasLastingObstacle := slices.ContainsFunc(programs, isLasting)
 	if hasLastingObstacle || rise.trial.err != nil || now >= rise.began+snapshotWaitMax {
 		return false
 	}
@@ -208,7 +208,6 @@ func (u *upgrades) riseBlockers() []wire.UpgradeBlocker {
 	programs, _ := u.memberPrograms()
 	blockers, self := u.readinessBlockers(programs), r.shared.identity.Server
 	if rise := u.leader.rise; rise != nil {
-		blockers = append(blockers, rise.tables...)
 		if rise.trial.err != nil {
 			reason := fmt.Sprintf("the rise reloads the state from a snapshot, but its state machine cannot take one: %v", rise.trial.err)
 			blockers = append(blockers, wire.UpgradeBlocker{Server: self, Reason: reason})

@@ -185,37 +185,6 @@ func upgradeBlockers(active wire.Rules, programs []memberProgram) (blockers []wi
 	return blockers
 }
 
-// replayBlockers returns the members that may still need the previous program, which can no longer run after the activation
-// of next. The removal of an item needs proof: a member may have replayed a move into a table without the old field
-// (design/upgrades.md#the-way-back).
-func replayBlockers(active, next wire.Rules, programs []memberProgram) (blockers []wire.UpgradeBlocker) {
-	if next.Equal(active) {
-		return nil
-	}
-	isRemoved := func(item string) bool { return !hasItem(next.Schema, item) && !wire.IsNameItem(item) }
-	for _, p := range programs {
-		var reason string
-		switch {
-		case p.report == nil:
-			continue
-		case p.report.Doubted && slices.ContainsFunc(active.Schema, isRemoved):
-			reason = "its replay differs from the previous program's or is not confirmed, so it may lack rows: if this lasts, start the " +
-				"previous program and run `oarlock snapshot` before this release, or accept the state with `oarlock verify --dismiss`"
-		case p.report.Stopped:
-			reason = "its state differs from the previous program's: start the previous program, and see `oarlock status`"
-		case p.report.DoubtsPanic:
-			reason = "its program has hit a bug in an entry that the previous program may have completed: start the previous program, " +
-				"or accept the state with `oarlock verify --dismiss`"
-		case p.report.Uncompared:
-			reason = obstacleTexts[obstacleComparing]
-		default:
-			continue
-		}
-		blockers = append(blockers, wire.UpgradeBlocker{Server: p.id, Reason: reason})
-	}
-	return blockers
-}
-
 // describeBlockers returns the blockers as one line of text.
 func describeBlockers(blockers []wire.UpgradeBlocker) string {
 	texts := make([]string, len(blockers))

@@ -5,12 +5,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
-// wayBack keeps the data that the previous program needs, while this program drops an active field, may execute old
-// entries differently, or has refused a write to an inactive table. It does so by *freezing* the log's snapshot pointer, which
+// wayBack keeps the data that the previous program needs, while this program drops an active field, or its state
+// may be wrong. It does so by *freezing* the log's snapshot pointer, which
 // also stops compaction there.
 //
 // Callers still get their snapshots. The file is then *detached*: the log does not point to it, as after a crash just
@@ -26,7 +25,7 @@ type wayBack struct {
 // schedules the compaction that a snapshot at Close has left out.
 func (w *wayBack) load(stored *raft.State) error {
 	r := w.r
-	if !r.inspection.isLayer && !r.replay.enabled {
+	if !r.inspection.isLayer && !r.seals.enabled {
 		return nil
 	}
 	older := 0
@@ -47,18 +46,13 @@ func (w *wayBack) load(stored *raft.State) error {
 
 // isFrozen reports whether the snapshot pointer must stay, unless a snapshot is required.
 func (w *wayBack) isFrozen() bool {
-	return len(w.r.inspection.dropped) > 0 || w.mayNeedReplay()
-}
-
-// mayNeedReplay reports whether the previous program may have to execute entries again that this one has executed differently.
-func (w *wayBack) mayNeedReplay() bool {
-	return w.r.replay.doubtsProgram() || w.r.replay.early.writes().Exist()
+	return len(w.r.inspection.dropped) > 0 || w.r.seals.freezes()
 }
 
 // isLost reports whether the log points to a snapshot from which the previous program cannot rebuild its state.
 func (w *wayBack) isLost() bool {
-	record := w.r.replay.record
-	return record.LostFields != "" || record.Difference.Saved || record.LostWrites
+	reports := w.r.findings.record.Reports
+	return reports[reportLostFields] != "" || reports[reportForced] != ""
 }
 
 // turn limits the log of a frozen replica. It may outgrow its limit for as long as the disk is known to have space.
@@ -86,10 +80,19 @@ func (w *wayBack) turn(time.Duration) {
 func (w *wayBack) setLostFields(fields string) {
 	w.warned = false
 	w.r.checks.setProblem("dropped", nil)
-	if w.r.replay.record.LostFields != fields {
-		w.r.replay.changeFindings(func(f *wire.ReplayRecord) { f.LostFields = fields })
-	}
+	w.r.findings.report(reportLostFields, lostFieldsText(fields))
 }
+
+func lostFieldsText(fields string) string {
+	if fields == "" {
+		return ""
+	}
+	return "this server has lost " + fields + ", which a program dropped, because the log's size or a repair required a snapshot; " +
+		"finish that release, or " + repairAdvice
+}
+
+const forcedSnapshotText = "a new program may have executed entries differently, and the log's size or a repair required a snapshot " +
+	"of that state, so going back does not repair it; " + repairAdvice
 
 // admits reports whether the log may point to a written snapshot, and records what is lost by that. dropped names the
 // active fields that the snapshot lacks.
@@ -100,14 +103,18 @@ func (w *wayBack) admits(index raft.Index, dropped []string) bool {
 		if fields != "" && len(r.inspection.dropped) > 0 {
 			w.setLostFields(fields)
 		}
-		if r.replay.rejectsProgram() {
-			r.replay.changeFindings(func(f *wire.ReplayRecord) { f.Difference.Saved = true })
+		if r.findings.isInDoubt() || r.seals.enabled && !r.seals.own.MayPublish(index, false) {
+			r.findings.report(reportForced, forcedSnapshotText)
 		}
-		r.replay.early.noteRequiredSnapshot(index)
+		return true
+	case fields == "" && r.seals.mayPublish(index):
 		return true
 	case fields == "":
-		r.replay.early.reportDetachedSnapshot(index)
-		return !w.mayNeedReplay()
+		if r.findings.isInDoubt() { // A backup may be made of it.
+			r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("the snapshot at %d may have a wrong state, so no restart uses it; "+
+				"see `oarlock status`, and take a new backup after going back", index)})
+		}
+		return false
 	}
 	r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("the snapshot at %d lacks %s, which this program drops, so no restart "+
 		"uses it; a backup has that data only if it is taken with history", index, fields)})

@@ -106,7 +106,7 @@ func (a *admission) takeProposals(now time.Duration, in *Inputs) {
 // isBlocked reports whether proposals must wait, because the rules or the state that would give their results are not settled.
 // They also wait while too many earlier results are withheld.
 func (a *admission) isBlocked() bool {
-	return a.r.upgrades.awaitsRules() || a.r.applier.Hold() != nil || a.r.guard.answers.isFull()
+	return a.r.upgrades.awaitsRules() || a.r.applier.Hold() != nil || a.r.answers.isFull()
 }
 
 // waitsForJob reports whether to delay the admitted proposals until the running admitJob ends, so that its proposals

@@ -28,6 +28,8 @@ type ApplyJob struct {
 
 	nextTimer int64 // the cluster time of the next timer after the batch, if hasTimer is true
 	hasTimer  bool
+	standing  apply.Standing
+	writes    apply.EarlyWrites
 }
 
 // Lane implements Job.
@@ -42,6 +44,7 @@ func (j *ApplyJob) Step() (done bool) {
 	defer panics.Recover(func() string { return fmt.Sprintf("find the next timer after entry %d", j.applier.Applied()) }, &j.err)
 	if done, j.err = j.applier.Execute(&j.batch); done && j.err == nil {
 		j.nextTimer, j.hasTimer = j.applier.NextDue()
+		j.standing, j.writes = j.applier.Standing(), j.applier.EarlyWrites()
 	}
 	return done
 }
@@ -113,13 +116,13 @@ func (e *execution) dispatchCommitted() {
 		limit = min(limit, r.tail.SavedEnd) // a rollback and its trial restore read executed entries from the log
 	}
 	behind := false
-	for r.nextToApply < limit {
+	for r.nextToApply < limit && !r.seals.isHashing() {
 		if behind = len(e.jobs) > 0 && e.unappliedFull(e.nextApplyBytes()); behind {
 			break
 		}
-		e.startJob(r.guard.applyLimit(r.replay.applyLimit(r.checks.applyLimit(limit))))
-		r.replay.dispatch()
+		e.startJob(r.answers.applyLimit(r.seals.applyLimit(r.checks.applyLimit(limit))))
 		r.checks.dispatch(r.now)
+		r.seals.dispatch()
 	}
 	r.bounds.applyBlocked.Store(behind)
 	r.reads.dispatch()
@@ -149,7 +152,7 @@ func (e *execution) startJob(limit raft.Index) {
 		}
 	}
 	j.batch.Waiters = r.inflight.takeBefore(j.batch.Waiters, j.batch.To)
-	j.batch.Recording = r.guard.newRecording(&j.batch)
+	j.batch.Recording = r.answers.newRecording(&j.batch)
 	j.queuedAt, j.awaited = r.now, r.now < r.batching.holdUntil
 	r.nextToApply = j.batch.To
 	e.jobs = append(e.jobs, j)
@@ -200,7 +203,7 @@ func (e *execution) finishJob(now time.Duration, j *ApplyJob) {
 	r.addUnappliedBytes(-j.bytes)
 	recording := j.batch.Recording
 	if recording != nil && !r.stopReported {
-		r.guard.answers.add(now, recording.Withheld)
+		r.answers.add(now, recording)
 	}
 	if r.stopErr != nil {
 		return
@@ -228,8 +231,10 @@ func (e *execution) finishJob(now time.Duration, j *ApplyJob) {
 		r.hashes.noteExecuted(j.elapsed - j.sharedTime)
 		r.batching.applyTime.add(float64(j.elapsed))
 		r.node.Applied(now, r.applied, j.nextTimer, j.hasTimer)
+		r.findings.noteExecuted(j.batch.From, j.standing.Changed, j.writes)
+		r.seals.noteStanding(j.standing)
 		if recording != nil {
-			r.guard.outcomes.send(recording.Outcomes)
+			r.outcomes.send(recording.Outcomes)
 		}
 	}
 	// A withheld answer refers to the job's waiters.

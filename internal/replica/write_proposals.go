@@ -213,6 +213,9 @@ func (q *proposalQueue) buildBlock(first raft.Index, ps []proposal, bytes int) {
 		}
 		q.r.inflight.addWaiter(first+raft.Index(i), ps[i].done)
 	}
+	if ps[0].Kind == raft.KindCommand {
+		q.r.answers.noteCommands(first, ps)
+	}
 	q.builtBlocks = append(q.builtBlocks, builtBlock{first: first, buf: buf})
 }
 
@@ -233,13 +236,9 @@ func (q *proposalQueue) fillBlankBlock(b raft.Block, m *raft.MembershipAt) (raft
 	meta.Chain = q.r.tail.Chain
 	switch meta.Kind {
 	case raft.KindCommand, raft.KindSession, raft.KindRollback, raft.KindUpgrade:
-		for k := range q.builtBlocks {
-			if q.builtBlocks[k].first == meta.First {
-				buf := q.builtBlocks[k].buf
-				q.builtBlocks[k].buf = nil
-				q.r.inflight.addBlock(meta, len(buf))
-				return raft.NewBlock(meta, buf), nil
-			}
+		if buf := q.takeBuilt(meta.First); buf != nil {
+			q.r.inflight.addBlock(meta, len(buf))
+			return raft.NewBlock(meta, buf), nil
 		}
 	case raft.KindMembership:
 		if m != nil && m.Index == meta.First {
@@ -247,9 +246,23 @@ func (q *proposalQueue) fillBlankBlock(b raft.Block, m *raft.MembershipAt) (raft
 			return raft.NewBlock(meta, raft.AppendEntry(make([]byte, raft.BlockHeaderSize, raft.BlockHeaderSize+5+len(body)), body)), nil
 		}
 	case raft.KindNoOp, raft.KindClock:
+		if buf := q.takeBuilt(meta.First); buf != nil { // a check or a seal
+			return raft.NewBlock(meta, buf), nil
+		}
 		return q.r.buildAnchor(meta), nil
 	}
 	return b, fmt.Errorf("the consensus module appended a %s entry at index %d without a matching proposal", meta.Kind, meta.First)
+}
+
+// takeBuilt returns this turn's block that begins at first, or nil.
+func (q *proposalQueue) takeBuilt(first raft.Index) (buf []byte) {
+	for k := range q.builtBlocks {
+		if b := &q.builtBlocks[k]; b.first == first {
+			buf, b.buf = b.buf, nil
+			break
+		}
+	}
+	return buf
 }
 
 // forgetBuiltBlocks empties the list of this turn's blocks, once they are in the tail.

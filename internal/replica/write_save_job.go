@@ -180,6 +180,7 @@ func (q *saveQueue) startJob(a *raft.Actions) {
 		r.oversized.noteBlock(b)
 		r.rollbacks.noteBlock(b)
 		r.witness.noteBlock(b)
+		r.seals.noteBlock(b)
 		blocks[i], p.next = b, b.Next()
 	}
 	r.proposals.forgetBuiltBlocks()

@@ -7,8 +7,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// ErrQuarantined means that a replica refuses a request because its state differs from that of the majority, or of the
-// previous program. It has no wire code, so it is always combined with a second error that makes every client, old ones
+// ErrQuarantined means that a replica refuses a request because its state differs from that of the majority, or from
+// a seal. It has no wire code, so it is always combined with a second error that makes every client, old ones
 // included, try another server.
 var ErrQuarantined = errors.New("this server is quarantined")
 
@@ -83,8 +83,8 @@ type CheckStatus struct {
 	Released    bool `msgpack:"released"`  // an operator ended the quarantine, and the replica has not passed a check since
 	Replacing   bool `msgpack:"replacing"` // the state is being replaced with the leader's
 
-	// ReplayPending is true until the replica has compared the entries that it executes again with its earlier checks.
-	// After a change of program, it also covers the comparison with a server that still runs the previous one.
+	// ReplayPending is true until the replica has compared the entries that it executes again with the seals. After a change
+	// of program, it also covers the first seal, and the check that precedes an activation.
 	ReplayPending bool `json:",omitempty" msgpack:"replay_pending,omitempty"`
 	// ReplayDiffers describes the entries that the running program executes differently from the previous one, if any.
 	ReplayDiffers string `json:",omitempty" msgpack:"replay_differs,omitempty"`

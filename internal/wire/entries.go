@@ -185,6 +185,8 @@ type Applied struct {
 	// Rules is encoded only if the group is finalized, so that releases 0.1.0 and 0.2.0 can read its snapshots until then.
 	// A durable state machine stores the rules in a separate record.
 	Rules Rules
+	// Trust is not part of this record. A snapshot keeps it among the sessions, where the clients of 0.11.0 accept it.
+	Trust Trust
 }
 
 // ActiveRules returns the rules that the recorded state follows.

@@ -5,12 +5,14 @@
 package compare
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/oarlock/oarlock/internal/seal"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -86,7 +88,14 @@ func SameState(a, b *wire.CheckReport) bool {
 // differentState reports whether two state hashes prove a difference.
 func differentState(a, b *wire.CheckReport) bool {
 	hashesDiffer := a.Hashed && b.Hashed && a.StateHash != b.StateHash
-	return hashesDiffer && hashAlike(a, b) && !AgreeAcrossBuilds(a, b)
+	return hashesDiffer && hashAlike(a, b) && !agreeAcrossBuilds(a, b)
+}
+
+// agreeAcrossBuilds reports whether two replicas have the same state, except for the hashes of values that encode themselves. A
+// correct release changes those if it renames a private field.
+func agreeAcrossBuilds(a, b *wire.CheckReport) bool {
+	areComparable := a.Build != b.Build && a.Hashed && b.Hashed && a.Declared && b.Declared && a.PlainHash != 0
+	return SameState(a, b) || areComparable && a.PlainHash == b.PlainHash
 }
 
 // hashAlike reports whether two replicas compute the same hash for the same state. Different builds may not, unless a
@@ -96,20 +105,58 @@ func hashAlike(a, b *wire.CheckReport) bool {
 	return a.Build == b.Build || areBothDeclared
 }
 
-// AllAgree reports whether all members have equal hashes, and whether the check decides that. Two hashes that differ do, but
-// an agreement needs all members. One that cannot hash its state need not agree. Only a requested check shows that, because a
-// member may skip an automatic one.
-func AllAgree(check *wire.CheckRequest, m raft.Membership) (agree, isDecided bool) {
-	hashes, isComplete := make(map[uint64]bool), len(Unchecked(check, m)) == 0
+// AllAgree reports whether all members have one state, and whether the check decides that. Two hashes that differ do, but an
+// agreement needs all members. One that cannot hash its state need not agree. Only a requested check shows that, because a
+// member may skip an automatic one. With asSealed, two builds are compared as by a seal, and otherwise by their whole hashes.
+func AllAgree(check *wire.CheckRequest, m raft.Membership, asSealed bool) (agree, isDecided bool) {
+	var first *wire.CheckHash
+	differ, isComplete := false, check.Hash
 	for _, member := range m.Members() {
-		if report := ReportOf(check.Reports, ReplicaOf(member)); report != nil && report.Hashed {
-			hashes[report.StateHash] = true
-		} else if check.Action == "" {
-			isComplete = false
+		switch report := ReportOf(check.Reports, ReplicaOf(member)); {
+		case report == nil || !report.Hashed:
+			isComplete = isComplete && report != nil && !report.Retry && !report.HashDeferred && check.Action != ""
+		case first == nil:
+			first = new(report.HashAt(check.Index))
+		case !asSealed:
+			differ = differ || report.StateHash != first.State
 		}
 	}
-	differ := len(hashes) > 1
+	if asSealed && first != nil {
+		differ = !(&seal.Check{Reports: check.Reports, IsComplete: true}).IsUnanimous(&wire.Seal{Hash: *first})
+	}
 	return isComplete && !differ, isComplete || differ
+}
+
+// JudgeSplit reports whether a check proves that no majority of the voters has one state (design/seals.md#splits), and whether it
+// decides that at all.
+func JudgeSplit(reports []wire.CheckReport, m raft.Membership) (isSplit, isDecided bool) {
+	for i := range reports {
+		one := &reports[i]
+		agrees := func(r *wire.CheckReport) bool {
+			return SameState(one, r) || one.PlainHash != 0 && one.PlainHash == r.PlainHash
+		}
+		if IsMajority(m, reports, agrees) {
+			return false, true
+		}
+	}
+	var first *wire.CheckReport
+	for _, voter := range slices.Concat(m.Voters, m.Outgoing) {
+		report := ReportOf(reports, ReplicaOf(voter))
+		first = cmp.Or(first, report)
+		if report == nil || report.PlainHash == 0 || report.Rejected != 0 || report.Build != first.Build || !isAsSure(report, first) || !isAsSure(first, report) {
+			return false, false
+		}
+	}
+	return true, true
+}
+
+// isAsSure reports whether a was sure of its state at least as long as b. A replica of 0.11.0 does not say.
+func isAsSure(a, b *wire.CheckReport) bool { return a.Sure >= b.Sure || a.Sure == 0 }
+
+// DiffersWithinBuild reports whether replicas of one build have different states, or a restore has changed this one's.
+func (f *Findings) DiffersWithinBuild() bool {
+	differs := func(p wire.CheckPair) bool { return p.State.Through != 0 && !p.AcrossBuilds }
+	return f.Restore != 0 || f.Quarantine != 0 || slices.ContainsFunc(f.Pairs, differs)
 }
 
 // AttributesDiffer compares two values of statemachine.Inspection.AttributeHash.
@@ -132,21 +179,12 @@ func compareStates(p *wire.CheckPair, check *wire.CheckRequest, a, b *wire.Check
 	case check.ID.Compare(p.StateCheck) < 0: // a delayed report must not undo a later check
 	case SameState(a, b):
 		p.StateCheck, p.StateAgreed, p.State, p.AcrossBuilds = check.ID, check.Index, wire.CheckRange{}, false
-		p.RefusedWrites, p.BeganIn = false, 0
 	case differentState(a, b):
 		p.StateCheck = check.ID
-		p.RefusedWrites = LacksWritesOf(a, b, check.Reports) || LacksWritesOf(b, a, check.Reports)
 		// A quarantine proves a difference within one build, even if this replica has missed the check that found it.
 		hasQuarantine := a.Quarantined || b.Quarantined
 		isWithinBuild := a.Build == b.Build || hasQuarantine
 		wasWithinBuild := p.State.Through != 0 && !p.AcrossBuilds
-		switch {
-		case wasWithinBuild:
-		case isWithinBuild && !hasQuarantine:
-			p.BeganIn = a.Build
-		default:
-			p.BeganIn = 0
-		}
 		hasFaultyBuild := a.Rejected != 0 || b.Rejected != 0
 		p.AcrossBuilds = hasFaultyBuild || !isWithinBuild && !wasWithinBuild
 		widen(&p.State, wire.CheckRange{After: p.StateAgreed, Through: check.Index, Latest: check.Index})
@@ -233,21 +271,31 @@ func VerdictFor(own *wire.CheckReport, reports []wire.CheckReport, m raft.Member
 			if IsMajority(m, reports, func(r *wire.CheckReport) bool { return SameState(r, own) }) {
 				return VerdictAgrees
 			}
-		case other.AwaitsTable && LacksWritesOf(other, own, reports): // That replica is about to stop.
-		case IsMajority(m, reports, func(r *wire.CheckReport) bool { return SameState(r, other) && r.Build == own.Build }):
+		case IsMajority(m, reports, func(r *wire.CheckReport) bool {
+			// Replicas that have executed entries as an untrusted build must not outvote the state that the trusted one has left.
+			return SameState(r, other) && r.Build == own.Build && !r.Quarantined && isAsSure(r, own)
+		}):
 			return VerdictMinority
 		}
 	}
 	return VerdictNone
 }
 
-// IsMajority reports whether the reports that satisfy ok come from a majority of all voters. During a joint membership,
-// they must be a majority of both sets. The replicas of a faulty build agree on the wrong state, so they do not count.
+// IsMajority reports whether the reports that satisfy ok come from a quorum. The replicas of a faulty build agree on the wrong
+// state, so they do not count.
 func IsMajority(m raft.Membership, reports []wire.CheckReport, ok func(*wire.CheckReport) bool) bool {
+	return IsQuorum(m, func(v raft.Member) bool {
+		r := ReportOf(reports, ReplicaOf(v))
+		return r != nil && r.Rejected == 0 && ok(r)
+	})
+}
+
+// IsQuorum reports whether a majority of all voters satisfies ok. During a joint membership, that must hold in both sets.
+func IsQuorum(m raft.Membership, ok func(raft.Member) bool) bool {
 	for _, voters := range [][]raft.Member{m.Voters, m.Outgoing} {
 		count := 0
 		for _, v := range voters {
-			if r := ReportOf(reports, ReplicaOf(v)); r != nil && r.Rejected == 0 && ok(r) {
+			if ok(v) {
 				count++
 			}
 		}
@@ -356,9 +404,6 @@ func (f *Findings) differenceText(d wire.Difference) string {
 	entries := fmt.Sprintf("entries %d to %d", d.First, d.Last)
 	if d.First > 1 {
 		entries += ", or in earlier ones that a restart executed again"
-	}
-	if f.HasRefusedWrites() {
-		return fmt.Sprintf("the state differs %s, first in %s: %s", who, entries, RefusedWritesAdvice)
 	}
 	if d.AcrossBuilds {
 		return fmt.Sprintf("the state differs %s, first in %s: a new program is the likely cause, so keep every state, and start the "+
@@ -479,7 +524,7 @@ func ComparedWith(a *wire.CheckReport, reports []wire.CheckReport) (set []*wire.
 	for i := range reports {
 		b := &reports[i]
 		isSameSnapshot := a.SnapshotHash != 0 && a.SnapshotHash == b.SnapshotHash
-		if a == b || AgreeAcrossBuilds(a, b) || differentState(a, b) || isSameSnapshot {
+		if a == b || agreeAcrossBuilds(a, b) || differentState(a, b) || isSameSnapshot {
 			set = append(set, b)
 		}
 	}

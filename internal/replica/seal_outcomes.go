@@ -2,23 +2,24 @@ package replica
 
 import (
 	"slices"
+	"time"
 
 	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
-// outcomeSender tells a leader with a newer build what this replica's program makes of each command. It keeps nothing that it has
-// sent, because a state check makes up for a lost notice (design/faulty-releases.md#answers).
+// outcomeSender tells a leader what this replica makes of each command. It keeps nothing that it has sent, because a seal makes up
+// for a lost notice (design/seals.md#answers).
 type outcomeSender struct {
-	r      *Replica
+	basePart
 	askers []outcomeAsker
 }
 
-// outcomeRequest asks a member with a build for the outcomes of the entries up to the end of a term.
+// outcomeRequest asks a member for the outcomes of the entries up to the end of a term. The term 0 cancels that.
 type outcomeRequest struct {
-	Build uint64    `msgpack:"build"`
 	Term  raft.Term `msgpack:"term"`
+	Build uint64    `msgpack:"build,omitempty"` // only 0.11.0 sets it, and gets no outcomes
 }
 
 type outcomeAsker struct {
@@ -30,15 +31,12 @@ type outcomeAsker struct {
 // outcomesMax limits the entries in one notice.
 const outcomesMax = 4096
 
-// isPossible reports whether a difference of this replica's state can stop another build.
-func (s *outcomeSender) isPossible() bool { return s.r.inspection.isLayer && s.r.replay.enabled }
-
 func (s *outcomeSender) isAsked() bool { return len(s.askers) > 0 }
 
 // position returns the next entry to execute, or 0 if no leader should wait for this replica. The leader judges delays itself.
 func (s *outcomeSender) position() raft.Index {
 	r := s.r
-	hasCaughtUp := r.hasState() && r.applied >= max(r.lag.catchUpTo, r.upgrades.storedCommit)
+	hasCaughtUp := r.hasState() && r.applied >= r.upgrades.storedCommit && r.applied+outcomesMax >= r.lag.catchUpTo
 	if !hasCaughtUp || r.closing.begun || r.quarantine.refusal != nil {
 		return 0
 	}
@@ -52,7 +50,11 @@ func (s *outcomeSender) receive(m *raft.Message, body []byte) error {
 	if err := wire.DecodeClientValue(body, &request); err != nil {
 		return err
 	}
-	if _, isMember := r.membership.Find(from.ID, from.Store); !isMember || request.Build != r.checks.build || !s.isPossible() {
+	if request.Term == 0 {
+		s.askers = slices.DeleteFunc(s.askers, func(a outcomeAsker) bool { return a.member == from })
+		return nil
+	}
+	if _, isMember := r.membership.Find(from.ID, from.Store); !isMember || request.Build != 0 || !r.seals.enabled || !r.inspection.isLayer {
 		r.sendNotice(from, topicOutcomes, apply.Outcomes{})
 		return nil
 	}
@@ -61,7 +63,7 @@ func (s *outcomeSender) receive(m *raft.Message, body []byte) error {
 		k, s.askers = len(s.askers), append(s.askers, outcomeAsker{member: from})
 	}
 	s.askers[k].term = max(s.askers[k].term, request.Term)
-	s.tell(&s.askers[k], apply.Outcomes{Next: s.position()})
+	s.tell(&s.askers[k], apply.Outcomes{Next: s.position(), IsSure: r.seals.own.IsSure()})
 	return nil
 }
 
@@ -82,14 +84,14 @@ func (s *outcomeSender) tell(asker *outcomeAsker, outcomes apply.Outcomes) {
 
 // turn reports any other change of the position. A former leader keeps getting notices until its last entry is executed, because
 // its callers still wait.
-func (s *outcomeSender) turn() {
+func (s *outcomeSender) turn(time.Duration) {
 	if !s.isAsked() {
 		return
 	}
 	position := s.position()
 	for i := range s.askers {
 		if s.askers[i].told != position {
-			s.tell(&s.askers[i], apply.Outcomes{Next: position})
+			s.tell(&s.askers[i], apply.Outcomes{Next: position, IsSure: s.r.seals.own.IsSure()})
 		}
 	}
 	if term, isKnown := s.r.node.TermAt(s.r.applied); isKnown {

@@ -1,0 +1,186 @@
+package replica
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/seal"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// localSeals takes the place of the log's seals below level 4 (design/seals.md#below-level-4).
+type localSeals struct {
+	r       *Replica
+	stored  wire.CheckHash // the last hash that 0.11.0 has stored; zero once it is compared, or if the snapshot covers it
+	decided raft.Index     // the latest check that a peer of 0.11.0 has decided
+}
+
+// oldRecordName is the name of the local record that holds an oldRecord.
+const oldRecordName = "check_hashes"
+
+// oldRecord has what is still read of the record in which releases up to 0.11.0 kept their hashes and findings.
+type oldRecord struct {
+	Store      raft.StoreID     `msgpack:"store"`
+	Hashes     []wire.CheckHash `msgpack:"hashes"` // sorted by index
+	Build      uint64           `msgpack:"build"`  // the last accepted build
+	Builds     []uint64         `msgpack:"builds"` // those that have run, oldest first
+	Difference struct {
+		First  raft.Index `msgpack:"first"`
+		Last   raft.Index `msgpack:"last"`
+		Build  uint64     `msgpack:"build"`
+		Other  uint64     `msgpack:"previous_build"`
+		Saved  bool       `msgpack:"saved"` // the snapshot has the changed state
+		Proven bool       `msgpack:"proven"`
+	} `msgpack:"difference"`
+	EarlyDoubt     raft.Index `msgpack:"early_doubt"`
+	EarlyConfirmed raft.Index `msgpack:"early_confirmed"`
+	EarlyDiffers   bool       `msgpack:"early_differs"`
+	LostFields     string     `msgpack:"lost_fields"`
+	LostWrites     bool       `msgpack:"lost_writes"`
+	BackupFields   string     `msgpack:"backup_fields"`
+	BackupWrites   bool       `msgpack:"backup_writes"`
+}
+
+func (l *localSeals) load(stored *raft.State) {
+	r, f := l.r, &l.r.findings
+	var old oldRecord
+	err := r.readRecord(oldRecordName, &old)
+	if err != nil {
+		r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("the replayed entries are not compared with earlier checks: %w", err)})
+	}
+	if err != nil || old.Store != r.checks.self.Store {
+		return
+	}
+	settled := max(r.quarantine.findings.Dismissed, r.quarantine.findings.Replaced)
+	if n := len(old.Hashes); n > 0 {
+		old.Build = cmp.Or(old.Build, old.Hashes[n-1].Build)
+		if old.Hashes[n-1].Index > max(stored.Snapshot.Index, settled) {
+			l.stored = old.Hashes[n-1]
+		}
+	}
+	if f.record.Store != old.Store {
+		old.passReportsTo(f)
+	}
+	f.record.Trusted = cmp.Or(f.record.Trusted, old.Build)
+	// Unless it is in the snapshot, a finding has frozen the pointer. So a later snapshot shows that it has ended.
+	if found := old.finding(); found.Index > settled && (old.Difference.Saved || found.Index > stored.Snapshot.Index) && !f.hasFinding() {
+		f.show(found)
+	}
+}
+
+// finding returns the stop or the doubt of the last build of 0.11.0. This build may have the same application.
+func (o *oldRecord) finding() finding {
+	d, found := &o.Difference, finding{Kind: findingDoubt}
+	ranLast := len(o.Builds) == 0 || o.Builds[len(o.Builds)-1] == d.Build
+	isProven := o.EarlyDiffers
+	switch {
+	case d.Last != 0 && d.Build != d.Other && (ranLast || d.Saved):
+		found.Index, isProven = d.Last, d.Proven
+	case o.EarlyDoubt > o.EarlyConfirmed:
+		found.Index = o.EarlyDoubt
+	default:
+		return finding{}
+	}
+	if isProven {
+		found.Kind = findingProgram
+	}
+	found.Text = fmt.Sprintf("before oarlock was upgraded, a program on this server executed the entries up to %d differently from the "+
+		"previous program, and no comparison has shown this state to be right: start the previous program; %s", found.Index, dismissAdvice)
+	return found
+}
+
+func (o *oldRecord) passReportsTo(f *sealFindings) {
+	if o.LostFields != "" {
+		f.report(reportLostFields, lostFieldsText(o.LostFields))
+	}
+	if o.LostWrites {
+		f.report(reportForced, forcedSnapshotText)
+	}
+	if o.BackupFields != "" {
+		f.report(reportBackupFields, lackedByProgram(o.BackupFields))
+	}
+	if o.BackupWrites {
+		f.report(reportBackupWrites, earlyWritesInBackup)
+	}
+}
+
+func (l *localSeals) isPending() bool { return l.stored.Index != 0 }
+
+// restart follows a restore. The stored hash does not describe a state from another server.
+func (l *localSeals) restart(j *RestoreJob) {
+	if !j.atStartup || l.stored.Index <= j.restoredIndex {
+		l.stored = wire.CheckHash{}
+	}
+}
+
+func (l *localSeals) applyLimit(limit raft.Index) raft.Index {
+	if l.stored.Index >= l.r.nextToApply {
+		return min(limit, l.stored.Index+1)
+	}
+	return limit
+}
+
+// dispatch queues the comparison with the stored hash, if that belongs to the last entry in the apply queue.
+func (l *localSeals) dispatch() {
+	r, right := l.r, l.stored
+	if right.Index != r.nextToApply-1 {
+		return
+	}
+	applier, build := r.applier, r.checks.build
+	r.hashes.addObserveJob(true, hashOnRequest, func(_ time.Duration, o apply.Observation) {
+		r.seals.changeStanding(func() {
+			if o.Hashed && o.Index == right.Index {
+				applier.PassLocalSeal(&wire.Seal{Hash: right, Confirmed: right.Index}, o.CheckHash(build), o.Sure)
+			}
+		}, func() { l.stored = wire.CheckHash{} })
+	})
+}
+
+// conclude makes a seal from a check. The healthy peers of 0.11.0 decide if they have one state. Otherwise the own state is right.
+func (l *localSeals) conclude(check *wire.CheckRequest, own *wire.CheckReport) {
+	r := l.r
+	if !r.seals.enabled || r.seals.isInLog() || l.isPending() || own.Build != r.checks.build || check.Index <= l.decided {
+		return
+	}
+	hash := own.HashAt(check.Index)
+	healthy := slices.DeleteFunc(slices.Clone(check.Reports), func(p wire.CheckReport) bool {
+		return !p.Hashed || p.Abstains || p.Quarantined || p.Rejected != 0
+	})
+	old := slices.DeleteFunc(slices.Clone(healthy), func(p wire.CheckReport) bool { return p.Sure != 0 })
+	isEqual := func(p wire.CheckReport) bool { return seal.IsEqual(&p, &hash) }
+	right := wire.Seal{Hash: hash, Confirmed: check.Index}
+	switch k := slices.IndexFunc(old, isEqual); {
+	case k >= 0:
+		right.Hash, l.decided = old[k].HashAt(check.Index), check.Index
+	case l.provesDifference(check, old):
+		right.Hash = old[0].HashAt(check.Index)
+	case r.findings.hasFinding() || !slices.ContainsFunc(healthy, isEqual):
+		return
+	default:
+		right.Confirmed = 0
+		for _, p := range healthy {
+			if isEqual(p) {
+				right.Confirmed = max(right.Confirmed, p.Sure)
+			}
+		}
+	}
+	if f := &r.findings; f.record.Trusted != right.Hash.Build {
+		f.record.Trusted, f.writeAt = right.Hash.Build, 0
+	}
+	applier, sure := r.applier, own.Sure
+	r.seals.changeStanding(func() { applier.PassLocalSeal(&right, hash, sure) }, func() {})
+}
+
+// provesDifference reports whether the peers of 0.11.0 have one state. Nothing is proof if replicas of one build differ, because the
+// new build may be the cure.
+func (l *localSeals) provesDifference(check *wire.CheckRequest, old []wire.CheckReport) bool {
+	if len(old) == 0 || l.r.findings.isAccepted() || l.r.quarantine.findings.DiffersWithinBuild() {
+		return false
+	}
+	first := old[0].HashAt(check.Index)
+	return !slices.ContainsFunc(old, func(p wire.CheckReport) bool { return !seal.IsEqual(&p, &first) })
+}
