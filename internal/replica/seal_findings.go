@@ -216,10 +216,15 @@ func (f *sealFindings) notePassed(p *apply.PassedSeal) {
 		f.noteEqual(p, isReplayed)
 	case r.seals.own.Verdict != seal.Equal:
 		f.noteDifference(p)
-	case isReplayed:
+	case isReplayed && !f.isDismissed(right.Index):
 		r.checks.reportProblem("replayed state", fmt.Errorf("after a restart, the same program executed entries %d to %d differently: its commands "+
 			"or its initial state depend on something outside the log, or its snapshot is incomplete; %s", p.First, right.Index, dismissAdvice))
 	}
+}
+
+// isDismissed reports whether a dismissal covers a check. Its seal stays in the log, so each replay would report it again.
+func (f *sealFindings) isDismissed(check raft.Index) bool {
+	return check <= f.r.quarantine.findings.Dismissed
 }
 
 func (f *sealFindings) noteEqual(p *apply.PassedSeal, isReplayed bool) {
@@ -239,7 +244,7 @@ func (f *sealFindings) noteEqual(p *apply.PassedSeal, isReplayed bool) {
 			"program has confirmed the result", p.Seal.Confirmed+1, last))
 	}
 	f.lastOld = 0
-	if !isReplayed || own.State != right.State {
+	if !isReplayed || own.State != right.State || f.isDismissed(right.Index) {
 		return
 	}
 	if compare.AttributesDiffer(own.Attributes, right.Attributes) {
