@@ -15,7 +15,6 @@ type Replica struct {
 	StateDiffers           bool // a state check lists it among those that deviate
 	ReplayDiffers          bool // its program executes old entries differently from the previous one
 	ReplayPending          bool
-	AwaitsPeers            bool // it compares its replay with the servers that run the previous program
 
 	// Only the reports of several replicas together show these.
 	BuildsDiffer bool // see BetweenBuilds
@@ -97,7 +96,6 @@ func defects(r Replica) []defect {
 		{r.ApplyHung, NotServing, Proceed, Good, "has a state machine that hangs: it votes, but serves no clients"},
 		{r.NoLeader, 0, Wait, Good, "knows no leader"},
 		{r.CommandsHeld, 0, Wait, Good, "accepts no command yet"},
-		{r.AwaitsPeers, 0, Wait, Failing, "is comparing its state with the servers that run the previous program"},
 		{r.ReplayPending, 0, Wait, Failing, "is still executing its log, or comparing it with its last check"},
 		{r.Unlinked, NotStoring | NotServing, Wait, Good, "has no connection with another running voter"},
 	}

@@ -39,7 +39,6 @@ var outcomes = map[string]outcome{
 	"StateDiffers":  {0, Proceed, Suspect},
 	"ReplayDiffers": {0, Stop, Suspect},
 	"ReplayPending": {0, Wait, Failing},
-	"AwaitsPeers":   {0, Wait, Failing},
 	"BuildsDiffer":  {0, Stop, Good},
 	"Unlinked":      {NotStoring | NotServing, Wait, Good},
 }
