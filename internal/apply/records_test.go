@@ -16,9 +16,18 @@ import (
 // The test compares a snapshot header with testdata/snapshot.golden. A difference means that the disk format has
 // changed, which needs a new format version rather than a new golden file.
 func TestSnapshotHeaderMatchesTheGoldenFile(t *testing.T) {
+	compareHeader(t, "testdata/snapshot.golden", wire.Trust{})
+}
+
+func TestSnapshotHeaderWithATrustMatchesTheGoldenFile(t *testing.T) {
+	compareHeader(t, "testdata/snapshot_trust.golden", wire.Trust{Build: 1 << 63, Displaced: 2, Overruled: 290, Refusals: 4})
+}
+
+func compareHeader(t *testing.T, path string, trust wire.Trust) {
 	membership := raft.Membership{Voters: []raft.Member{{ID: 1, Store: raft.StoreID{7}, Address: "one:1"}}}
 	at := wire.Applied{
 		Index: 300, Term: 2, Time: 77, Chain: 1 << 63, MembershipIndex: 3, Membership: wire.AppendMembership(nil, membership),
+		Trust: trust,
 	}
 	images := []SessionImage{
 		{Session: wire.Session{ID: 5, Floor: 6, UsedIndex: 200, UsedTime: 50, Results: 2}, results: []wire.Result{
@@ -33,7 +42,7 @@ func TestSnapshotHeaderMatchesTheGoldenFile(t *testing.T) {
 	for b := stream.Bytes(); len(b) > 0; b = b[min(32, len(b)):] {
 		text.WriteString(hex.EncodeToString(b[:min(32, len(b))]) + "\n")
 	}
-	want, err := os.ReadFile("testdata/snapshot.golden")
+	want, err := os.ReadFile(path)
 	require.NoError(t, err)
 	require.Equal(t, string(want), text.String())
 

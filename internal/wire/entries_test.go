@@ -63,6 +63,8 @@ func TestSessionEntryOfAnUnknownOperationIsRefused(t *testing.T) {
 }
 
 func TestEntryAndStateRecordEncodingMatchesTheGoldenFile(t *testing.T) {
+	seal, err := SealEntry(&exampleSeal)
+	require.NoError(t, err)
 	compareGolden(t, "entries.golden", []goldenCase{
 		{"command outside of a session", AppendCommand(nil, Command{Command: []byte("put")})},
 		{"command in session 300, sequence 7, floor 5", AppendCommand(nil, Command{Session: 300, Sequence: 7, Floor: 5, Command: []byte("put")})},
@@ -75,5 +77,30 @@ func TestEntryAndStateRecordEncodingMatchesTheGoldenFile(t *testing.T) {
 		{"session", AppendSession(nil, Session{ID: 5, Floor: 6, UsedIndex: 700, UsedTime: 80_000, Results: 9})},
 		{"result", AppendResult(nil, Result{Sequence: 4, Result: []byte("ok")})},
 		{"result that was too large", AppendResult(nil, Result{Sequence: 4, Code: CodeResultTooLarge})},
+		{"check", CheckEntry()},
+		{"seal", seal},
 	})
+}
+
+var exampleSeal = Seal{
+	Hash: CheckHash{
+		Index: 300, Build: 1 << 63, Declared: true, State: 2, Plain: 3, Refusals: 4, Attributes: 5,
+		Fields: map[string]uint64{"Sales": 6}, Hidden: HiddenHashes{"Drawer": {7, 8}},
+	},
+	Confirmed: 290, Overrules: true, Forced: true,
+}
+
+func TestNoOpIsACheckASealOrNeither(t *testing.T) {
+	entry, err := SealEntry(&exampleSeal)
+	require.NoError(t, err)
+	for body, want := range map[string]*Seal{"": nil, "\xc1": nil, string(CheckEntry()): nil, string(entry): &exampleSeal} {
+		isCheck, seal, err := DecodeNoOp([]byte(body))
+		require.NoError(t, err)
+		require.Equal(t, body == string(CheckEntry()), isCheck)
+		require.Equal(t, want, seal)
+	}
+	for n := len(sealEntryPrefix); n < len(entry); n++ {
+		_, _, err := DecodeNoOp(entry[:n])
+		require.ErrorIs(t, err, ErrMalformed)
+	}
 }
