@@ -21,9 +21,9 @@ func (m hidingTill) HiddenHashes() wire.HiddenHashes {
 	return wire.HiddenHashes{"drawer": {m.hidden, m.hidden}}
 }
 
-// startHiding returns three tills, and a function that restarts one with a release and its hidden data.
-func startHiding(t *testing.T) (c *tills, restart func(id raft.ServerID, release int, hidden uint64) *member) {
-	c, data := startTills(t, 3, wire.LevelMax, longLog), map[raft.ServerID]uint64{}
+// startHiding returns n tills, and a function that restarts one with a release and its hidden data.
+func startHiding(t *testing.T, n int) (c *tills, restart func(id raft.ServerID, release int, hidden uint64) *member) {
+	c, data := startTills(t, n, wire.LevelMax, longLog), map[raft.ServerID]uint64{}
 	c.machine = func(m *member) statemachine.StateMachine {
 		return hidingTill{&till{tillProgram: c.programs[m.id]}, data[m.id]}
 	}
@@ -37,7 +37,7 @@ func startHiding(t *testing.T) (c *tills, restart func(id raft.ServerID, release
 
 func TestSecondHashesAreComparedOnlyWithinOneBuild(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c, restart := startHiding(t)
+		c, restart := startHiding(t, 3)
 		for release := range 3 { // Before the first, the servers have no second hash.
 			for _, m := range c.members {
 				c.sell(1)
@@ -51,7 +51,7 @@ func TestSecondHashesAreComparedOnlyWithinOneBuild(t *testing.T) {
 
 func TestDifferentSecondHashIsListedAndQuarantinesNobody(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c, restart := startHiding(t)
+		c, restart := startHiding(t, 3)
 		c.sell(1)
 		for id, hidden := range []uint64{7, 7, 8} {
 			restart(raft.ServerID(id+1), 1, hidden)
@@ -85,7 +85,7 @@ func TestDifferentSecondHashIsListedAndQuarantinesNobody(t *testing.T) {
 
 func TestReplayComparesTheSecondHashOfTheSameBuild(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c, restart := startHiding(t)
+		c, restart := startHiding(t, 1)
 		restart(1, 1, 7)
 		c.sell(1)
 		c.check(server.CheckNow)

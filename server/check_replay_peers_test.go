@@ -25,7 +25,7 @@ func (m *member) awaitReplay() server.CheckStatus {
 	return m.checks()
 }
 
-// No automatic check runs, so no stored hash covers the sales.
+// No automatic check runs, so no seal covers the sales.
 func TestRolloutComparesUnhashedEntriesWithThePreviousProgramOrNamesThem(t *testing.T) {
 	slowtest.Mark(t)
 	random := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
@@ -88,6 +88,7 @@ func TestRolloutWithCleanStopsUnderLoadLeavesNothingUnchecked(t *testing.T) {
 		inBubble(t, func(t *testing.T) {
 			c := startTills(t, 3, bothLevels[round%2], longLog)
 			c.options = func(o *server.Options) { o.Group.CheckInterval = time.Hour }
+			c.check(server.CheckNow) // Below level 4, the first check names the trusted build.
 			for release := range 3 {
 				for _, k := range random.Perm(3) {
 					m, closing := c.members[k], c.members[k].server
@@ -134,46 +135,20 @@ func TestRolloutWithCleanStopsUnderLoadLeavesNothingUnchecked(t *testing.T) {
 
 func TestEqualHashConfirmsAProgramThatLacksAnActiveItem(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := startTills(t, 1, 1, longLog)
-		m, full := c.members[0], tillProgram{extra: "refund"}
+		c := startTills(t, 1, wire.LevelMax, longLog)
+		m, full := c.members[0], tillProgram{extra: "refund", hasTables: true}
 		c.restart(m, byClose, full)
 		time.Sleep(5 * time.Second)
 		c.mustUpgrade(server.UpgradeHold)
-		for _, next := range []tillProgram{{}, full} {
+		for _, next := range []tillProgram{{hasTables: true}, full} {
 			c.sell(2)
-			c.restart(m, byClose, next)
+			c.check(server.CheckNow)
+			c.restart(m, byKill, next)
 			require.Empty(t, m.awaitReplay().ReplayUnchecked+m.noteText()+m.problems())
 		}
-		c.restart(m, byClose, tillProgram{surcharge: 1})
-		require.NotEmpty(t, m.awaitReplay().ReplayUnchecked)
+		c.restart(m, byKill, tillProgram{surcharge: 1, hasTables: true})
+		require.NotEmpty(t, m.awaitReplay().ReplayDiffers, "the remaining fields are compared")
 	})
-}
-
-func TestStopDuringAComparisonExcusesOnlyTheEntriesOfTheSameBuild(t *testing.T) {
-	first := tillProgram{dropsTips: true} // No peer can confirm its state.
-	for _, next := range []tillProgram{first, {dropsTips: true, release: 2}} {
-		inBubble(t, func(t *testing.T) {
-			c := startTills(t, 5, wire.LevelMax, longLog)
-			followers := c.others(c.leader())
-			m := followers[0]
-			followers[1].stopBy(byKill) // The comparison waits for its report.
-			c.sell(1)
-			time.Sleep(time.Second)
-			m.stopBy(byClose)
-			c.sell(1)
-			c.programs[m.id] = first
-			for range 2 {
-				m.start()
-				require.Eventually(t, func() bool { return m.checks().ReplayUnchecked != "" }, time.Minute, time.Millisecond)
-				require.True(t, m.checks().ReplayPending)
-				m.stopBy(byClose)
-			}
-			c.programs[m.id] = next
-			m.start()
-			time.Sleep(time.Second)
-			require.Equal(t, next != first, m.awaitReplay().ReplayUnchecked != "")
-		})
-	}
 }
 
 func TestChecksNameWhatTheyLeaveOut(t *testing.T) {
@@ -181,6 +156,8 @@ func TestChecksNameWhatTheyLeaveOut(t *testing.T) {
 		c := startTills(t, 2, wire.LevelMax, longLog)
 		m := c.members[0]
 		c.restart(m, byKill, tillProgram{unhashed: "the drawer", slowness: 2 * time.Second})
+		time.Sleep(20 * time.Second)
+		c.sell(1) // An idle group has no routine check.
 		time.Sleep(20 * time.Second)
 		result := c.check(server.CheckNow)
 		require.True(t, result.Agrees())

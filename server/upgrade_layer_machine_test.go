@@ -22,6 +22,7 @@ import (
 // tillProgram is a release of a till.
 type tillProgram struct {
 	dropsTips  bool
+	isPlain    bool   // the till has a plain hash, so a difference stops it
 	hasTables  bool   // the sales count as rows
 	surcharge  int    // changes the command, without a new version
 	extra      string // an additional schema item
@@ -40,7 +41,11 @@ func (p tillProgram) runOn(c *cluster) {
 	c.machine = func(*member) statemachine.StateMachine { return &till{tillProgram: p} }
 }
 
+func (p tillProgram) build() uint64 { return uint64(crc32.ChecksumIEEE(fmt.Append(nil, p))) }
+
 type tillState struct{ Sales, Tips int }
+
+func (s tillState) hash() uint64 { return 1<<63 | uint64(s.Sales)<<32 | uint64(s.Tips) }
 
 // till is a state machine that behaves like a typed layer. Each command adds one sale and one tip.
 type till struct {
@@ -95,10 +100,10 @@ func (m *till) Restore(r io.Reader) error {
 
 func (m *till) StateHash() uint64 {
 	time.Sleep(m.slowness)
-	return uint64(m.state.Sales)<<32 | uint64(m.state.Tips)
+	return m.state.hash()
 }
 
-func (m *till) Build() uint64 { return uint64(crc32.ChecksumIEEE(fmt.Append(nil, m.tillProgram))) }
+func (m *till) Build() uint64 { return m.build() }
 
 func (m *till) Schema() []string {
 	return slices.DeleteFunc([]string{"sales", "tips", m.extra}, func(item string) bool { return item == "" || item == "tips" && m.dropsTips })
@@ -124,6 +129,9 @@ func (m *till) DeclaresTables() bool { return m.hasTables }
 
 func (m *till) Inspect() statemachine.Inspection {
 	found := statemachine.Inspection{AttributeHash: m.attributes}
+	if m.isPlain {
+		found.StateHash, found.PlainHash = m.state.hash(), m.state.hash()
+	}
 	if m.hasTables {
 		found.FieldHashes = map[string]uint64{"sales": uint64(m.state.Sales)}
 	}

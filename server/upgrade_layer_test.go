@@ -114,12 +114,12 @@ func TestChangedCommandIsReportedUntilItIsDismissed(t *testing.T) {
 		m, changed := c.members[0], tillProgram{surcharge: 1}
 		c.sell(2)
 		if level == 1 {
-			c.restart(m, byClose, changed) // Close records a hash.
+			m.storeOldRecord(nil)
 		} else {
 			time.Sleep(5 * time.Second) // The only member checks its state.
-			c.restart(m, byKill, changed)
 		}
-		require.Contains(t, m.checks().ReplayDiffers, "this program executes entries 1 to")
+		c.restart(m, byKill, changed)
+		require.Regexp(t, `executes entries \d to \d differently`, m.checks().ReplayDiffers)
 		require.Contains(t, m.problems(), m.checks().ReplayDiffers)
 		m.takeBackup(false)
 
@@ -161,9 +161,11 @@ func TestDifferentAttributesAreOnlyReported(t *testing.T) {
 		require.True(t, result.Agrees())
 		require.Equal(t, level >= 2, strings.Contains(result.Replicas[0].Reason, "an attribute differs from server 2"))
 		require.Equal(t, level >= 2, c.members[0].problems() != "")
-		c.restart(c.members[1], byKill, c.programs[1])
-		require.Equal(t, level >= 2, c.members[1].problems() != "", "the replay has other attributes")
-		require.Empty(t, c.members[1].checks().ReplayDiffers)
+		for _, m := range c.members {
+			c.restart(m, byKill, tillProgram{attributes: 3})
+			require.Equal(t, level >= 2, strings.Contains(m.problems(), "its previous run"), "the replay has other attributes")
+			require.Empty(t, m.checks().ReplayDiffers)
+		}
 		c.check(server.CheckDismiss)
 		require.Empty(t, c.members[0].problems()+c.members[1].problems())
 	})
@@ -231,13 +233,17 @@ func TestNewMemberGetsTheLogOfALeaderThatHasLostAField(t *testing.T) {
 }
 
 func TestLowDiskSpaceGivesUpTheOriginalResultsAndSaysSo(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		c := startTills(t, 1, 1, longLog)
+	atBothLevels(t, func(t *testing.T, level uint64) {
+		c := startTills(t, 1, level, longLog)
 		m := c.members[0]
 		c.sell(2)
-		c.restart(m, byClose, tillProgram{surcharge: 1})
+		c.check(server.CheckNow)
+		if level == 1 {
+			m.storeOldRecord(nil)
+		}
+		c.restart(m, byKill, tillProgram{surcharge: 1})
 		c.disks[1].setAndWait(persistentlog.SpaceState{Low: true, Free: 1 << 30})
-		require.Contains(t, m.checks().ReplayDiffers, "going back does not repair it")
+		require.Contains(t, m.problems(), "going back does not repair it")
 		c.requireAllSales(c.addServer(2))
 		c.restart(m, byKill, tillProgram{})
 		require.Contains(t, m.problems(), "going back does not repair it")
@@ -266,13 +272,21 @@ func TestProgramThatDropsAFieldKeepsAFetchedSnapshotAsItsNewest(t *testing.T) {
 		c.restart(m, byKill, tillProgram{dropsTips: true})
 		m.takeBackup(false)
 		c.sell(2)
+		lastSale := c.leader().status().Applied
 		_, err := m.server.ReplaceState(t.Context(), group, true)
 		require.NoError(t, err)
 		time.Sleep(time.Second)
-		require.Equal(t, m.status().Applied, m.status().Snapshot)
-		fetched := m.snapshotIndexes()
-		require.Contains(t, string(m.takeBackup(false)), `"Tips":4`)
-		require.Equal(t, fetched, m.snapshotIndexes())
+		fetched := m.status().Snapshot
+		require.GreaterOrEqual(t, fetched, lastSale)
+		require.Equal(t, fetched, slices.Max(m.snapshotIndexes()))
+		for range 2 { // A check has followed that snapshot, so each backup takes another one.
+			m.takeBackup(false)
+			require.Equal(t, fetched, m.status().Snapshot)
+			require.Contains(t, m.snapshotIndexes(), fetched)
+			c.sell(1)
+		}
+		c.restart(m, byKill, tillProgram{})
+		c.requireAllSales(m)
 	})
 }
 
@@ -313,7 +327,12 @@ func TestBackupWhoseEntriesHadARemovedFieldIsReported(t *testing.T) {
 			return restoreCluster(t, taken, 0, program.runOn).members[0].problems()
 		}
 		const report = `a program that lacks "tips"`
-		require.Contains(t, restore(history, later), report)
+		stopped := newCluster(t, 1, later.runOn)
+		require.NoError(t, stopped.members[0].restore(history, 0))
+		stopped.start()
+		time.Sleep(5 * time.Second)
+		stopped.members[0].requireStopped("the restore has lost the data in tips")
+		require.Contains(t, stopped.members[0].problems(), report)
 		require.Empty(t, restore(history, tillProgram{})+restore(plain, later))
 
 		require.NoError(t, c.rollBackTo(plain, 0, client.RollbackOptions{}))
@@ -456,11 +475,15 @@ func TestPreviousProgramAlwaysFindsItsData(t *testing.T) {
 
 // tryFaultyProgram starts a program whose command has changed, and goes back. Any command that it replays must be reported.
 func (c *tills) tryFaultyProgram(m *member, end func(*server.Server) error) {
-	// Without a peer that runs the same program, only a stored hash protects the entries.
+	// Without a peer that runs the same program, only a seal protects the entries.
 	if !slices.ContainsFunc(c.others(m), func(other *member) bool { return c.programs[other.id] == c.programs[m.id] }) {
 		c.check(server.CheckNow)
 	}
-	time.Sleep(time.Second) // The server records its build.
+	if m.status().Upgrade.Level < wire.LevelSeals {
+		c.sell(1) // A dismissal covers the earlier entries.
+		m.storeOldRecord(nil)
+	}
+	time.Sleep(time.Second)
 	c.restart(m, end, tillProgram{surcharge: 1})
 	require.Equal(c.t, m.executedSales() > 0, m.awaitReplay().ReplayDiffers != "")
 	require.NoError(c.t, m.server.TakeSnapshot(c.t.Context(), group))

@@ -37,15 +37,19 @@ func startPreviousTills(t *testing.T, n int, options func(*server.Options)) *til
 }
 
 func startTillsAt(t *testing.T, n int, level uint64, options func(*server.Options)) *tills {
+	return startTillsOf(t, n, tillProgram{levelMax: level}, options)
+}
+
+func startTillsOf(t *testing.T, n int, program tillProgram, options func(*server.Options)) *tills {
 	c := &tills{cluster: newCluster(t, n), programs: map[raft.ServerID]tillProgram{}}
 	c.machine = func(m *member) statemachine.StateMachine { return &till{tillProgram: c.programs[m.id]} }
 	c.options = options
 	for _, m := range c.members {
-		c.programs[m.id] = tillProgram{levelMax: level}
+		c.programs[m.id] = program
 	}
 	c.start()
 	c.sell(2)
-	require.Equal(t, level, c.settled().Level)
+	require.Equal(t, program.levelMax, c.settled().Level)
 	return c
 }
 
@@ -84,6 +88,9 @@ func TestLevelRisesExactlyAfterACorrectRolloutWithoutAHold(t *testing.T) {
 					o.Group.CheckInterval = -1
 				}
 			})
+			for _, m := range c.members {
+				m.storeOldRecord(nil)
+			}
 			next := tillProgram{}
 			if isFaulty {
 				next.surcharge = 1
@@ -167,8 +174,9 @@ func TestIdleGroupRisesOnceTheReplicaThatDiffersIsRemoved(t *testing.T) {
 func TestDismissalOfADifferentReplayLetsTheLevelRise(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := startPreviousTills(t, 1, defaultOptions)
+		c.members[0].storeOldRecord(nil)
 		c.rollOut(byKill, tillProgram{surcharge: 1})
-		requireWaits(t, c.settled(), previousLevel, "its replay differs")
+		requireWaits(t, c.settled(), previousLevel, "its state differs")
 		c.check(server.CheckDismiss)
 		require.EqualValues(t, wire.LevelMax, c.settled().Level)
 	})
@@ -288,6 +296,9 @@ func TestDefaultGroupKeepsTheWayBackOfTheOtherGroups(t *testing.T) {
 			return err
 		})
 		time.Sleep(20 * time.Second)
+		for _, m := range c.members {
+			m.storeOldRecordIn(c.stores[m.id], 3, nil)
+		}
 
 		clear(programs)
 		restart(2)
@@ -296,7 +307,7 @@ func TestDefaultGroupKeepsTheWayBackOfTheOtherGroups(t *testing.T) {
 
 		programs[3] = tillProgram{surcharge: 1}
 		restart(3)
-		requireWaits(t, upgrade(1, server.UpgradeShow), previousLevel, "in group 3, its replay differs")
+		requireWaits(t, upgrade(1, server.UpgradeShow), previousLevel, "in group 3, its state differs")
 
 		upgrade(2, server.UpgradeHold)
 		clear(programs)
@@ -380,14 +391,14 @@ func TestCommandsContinueDuringTheTrialSnapshotOfARise(t *testing.T) {
 func TestLevelWaitsWhileTheReportsOfAMemberAreLost(t *testing.T) {
 	slowtest.Mark(t)
 	inBubble(t, func(t *testing.T) {
-		c := startPreviousTills(t, 3, defaultOptions)
+		c := startTillsAt(t, 3, levelBeforeReload, defaultOptions)
 		c.mustUpgrade(server.UpgradeHold)
 		var silent atomic.Uint64
 		c.options = func(o *server.Options) { o.Transport = silencedReports{o.Transport, &silent} }
 		c.machine = func(m *member) statemachine.StateMachine { return slowTill{&till{tillProgram: c.programs[m.id]}} }
 		c.rollOut(byKill, tillProgram{})
 		time.Sleep(time.Minute)
-		requireWaits(t, c.mustUpgrade(server.UpgradeRelease), previousLevel, "trial snapshot")
+		requireWaits(t, c.mustUpgrade(server.UpgradeRelease), levelBeforeReload, "trial snapshot")
 		time.Sleep(time.Second)
 
 		odd := c.others(c.leader())[0] // It has reported that it is ready.
@@ -395,9 +406,9 @@ func TestLevelWaitsWhileTheReportsOfAMemberAreLost(t *testing.T) {
 		synctest.Wait()
 		odd.machine.(slowTill).unstorable = true
 		require.NoError(t, odd.server.TakeSnapshot(t.Context(), group))
-		require.EqualValues(t, previousLevel, c.settled().Level, "the level has risen on an outdated report")
+		require.EqualValues(t, levelBeforeReload, c.settled().Level, "the level has risen on an outdated report")
 		silent.Store(0)
-		requireWaits(t, c.settled(), previousLevel, "would lose data")
+		requireWaits(t, c.settled(), levelBeforeReload, "would lose data")
 
 		c.restart(odd, byKill, tillProgram{})
 		time.Sleep(2 * time.Minute)
@@ -462,11 +473,12 @@ func TestUnusedDefaultGroupWaitsForAGroupThatDiffersAlsoWhileThatCloses(t *testi
 		})
 		c.write(2, 1, 4)
 		time.Sleep(time.Minute)
+		m.storeOldRecordIn(c.stores[m.id], 2, nil)
 		m.stopBy(byKill)
 		c.template.InternalKeepsLevel, programs[1], programs[2] = false, tillProgram{}, tillProgram{surcharge: 1}
 		c.startAll()
 		time.Sleep(2 * time.Minute)
-		requireWaits(t, m.statusOf(1).Upgrade, wire.LevelWithoutRise, "in group 2, its replay differs")
+		requireWaits(t, m.statusOf(1).Upgrade, wire.LevelWithoutRise, "in group 2, its state differs")
 
 		proposed := make(chan error, 1)
 		go func() {

@@ -80,14 +80,14 @@ func TestFaultyEditKeepsTheLevelAndTheWayBackToTheLastRelease(t *testing.T) {
 		inGroup := buildModel(t, ".", "counter", "faulty-group", map[string]string{"groupStep = 1": "groupStep = 2"})
 		inShards := buildModel(t, ".", "counter", "faulty-shards", map[string]string{"shardStep = 1": "shardStep = 2"})
 		// A server that already knows of a difference takes no snapshot when it stops, so its replay can differ too.
-		const diverges = "(the replicas have not agreed|its replay differs)"
+		const diverges = "(the replicas have not agreed|its state differs)"
 		for _, s := range []struct {
 			name, faulty string
 			killed       bool
 			reason       string
 		}{
-			{"group 1 replays differently", inGroup, true, "its replay differs"},
-			{"a shard replays differently", inShards, true, `in group \d+, its replay differs`},
+			{"group 1 replays differently", inGroup, true, "its state differs"},
+			{"a shard replays differently", inShards, true, `in group \d+, its state differs`},
 			{"group 1 diverges after clean stops", inGroup, false, diverges},
 			{"a shard diverges after clean stops", inShards, false, `in group \d+, ` + diverges},
 		} {

@@ -29,7 +29,24 @@ func TestAgreementNeedsAllMembersButADifferenceOnlyTwo(t *testing.T) {
 			report := wire.CheckReport{Replica: ReplicaOf(members.Members()[i]), Hashed: hash != unhashed, StateHash: hash}
 			check.Reports = append(check.Reports, report)
 		}
-		agree, isDecided := AllAgree(check, members)
-		require.Equal(t, []bool{c.agree, c.isDecided}, []bool{agree, isDecided}, name)
+		for _, asSealed := range []bool{false, true} {
+			agree, isDecided := AllAgree(check, members, asSealed)
+			require.Equal(t, []bool{c.agree, c.isDecided}, []bool{agree, isDecided}, name)
+		}
+	}
+}
+
+func TestBuildsWithEqualPlainHashesAgreeOnlyAsSealed(t *testing.T) {
+	members, check := raft.Membership{Voters: []raft.Member{{ID: 1}, {ID: 2}}}, &wire.CheckRequest{Hash: true}
+	for _, m := range members.Voters {
+		own := uint64(m.ID)
+		check.Reports = append(check.Reports, wire.CheckReport{
+			Replica: ReplicaOf(m), Build: own, Hashed: true, Declared: true, StateHash: own, PlainHash: 7,
+		})
+	}
+	for _, asSealed := range []bool{false, true} {
+		agree, isDecided := AllAgree(check, members, asSealed)
+		require.True(t, isDecided)
+		require.Equal(t, asSealed, agree)
 	}
 }
