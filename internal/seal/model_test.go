@@ -75,6 +75,7 @@ type history struct {
 	commands, checks int
 	seals            int
 	trusted          build
+	displaced        build // the search has no activation, which would only forget it earlier
 	isTrustMoving    bool  // the last seal has moved the trust, and commands of the former build follow its check
 	right            state // the last seal, and then what the trusted build of each command computes
 	hasChanged       bool  // otherwise all builds are correct releases
@@ -105,7 +106,8 @@ func (h *history) with(e entry) *history {
 	case sealEntry:
 		next.seals++
 		next.isTrustMoving = e.seal.build != h.trusted && h.commands > h.prefixes[e.seal.check].commands
-		next.lastSeal, next.trusted = e.seal, e.seal.build
+		trust := TrustAfter(wire.Trust{Build: uint64(h.trusted), Displaced: uint64(h.displaced)}, e.seal.seal())
+		next.lastSeal, next.trusted, next.displaced = e.seal, build(trust.Build), build(trust.Displaced)
 		next.right = e.seal.state | h.right&^h.upTo(e.seal.check)
 	}
 	h.longer[e] = &next
@@ -257,12 +259,13 @@ type poll struct {
 	votes       [fullMax]vote
 	check       uint8
 	trusted     build
+	displaced   build
 	oldest      uint8 // the server whose process has run longest. The next ones follow in a circle
 	isDismissal bool
 }
 
 func (h *history) poll(votes [fullMax]vote) poll {
-	return poll{votes: votes, check: h.lastCheck, trusted: h.trusted}
+	return poll{votes: votes, check: h.lastCheck, trusted: h.trusted, displaced: h.displaced}
 }
 
 // A ruling is what the package makes of a poll.
@@ -282,7 +285,8 @@ func (g group) hasQuorum(p poll) bool { return 2*(g.reporters(p)+g.witnesses) > 
 
 func (g group) rule(p poll) ruling {
 	c := Check{
-		Index: raft.Index(p.check), Trusted: uint64(p.trusted), Reports: make([]wire.CheckReport, g.witnesses, g.witnesses+g.full),
+		Index: raft.Index(p.check), Trusted: uint64(p.trusted), Displaced: uint64(p.displaced),
+		Reports:   make([]wire.CheckReport, g.witnesses, g.witnesses+g.full),
 		HasQuorum: g.hasQuorum(p), IsComplete: g.reporters(p) == g.full, IsDismissal: p.isDismissal,
 	}
 	var awaited []uint64

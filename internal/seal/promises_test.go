@@ -127,9 +127,44 @@ func (s *search) checkMajority(h *history, p poll, r ruling) {
 		s.fail("a minority stops the writes", p)
 	case r.state != best[winner].state:
 		s.fail("the surest replicas are outvoted", p, r)
-	case r.build != best[winner].build && r.build != h.trusted:
+	default:
+		s.checkTrust(h, p, r, best[winner].build)
+	}
+}
+
+// checkTrust checks rule 4. oldest is the build of the deciding process that has run longest.
+func (s *search) checkTrust(h *history, p poll, r ruling, oldest build) {
+	agrees := func(b build) bool {
+		return slices.ContainsFunc(p.votes[:], func(v vote) bool { return v.counts() && v.build == b && v.state == r.state })
+	}
+	switch lost := h.lostTrust(); {
+	case agrees(lost):
+		if r.build != lost {
+			s.fail("one absence ends the say of the previous program", p, r)
+		}
+	case agrees(h.trusted):
+		if r.build != h.trusted {
+			s.fail("a build that agrees loses the trust", p, r)
+		}
+	case r.build != oldest:
 		s.fail("the trust goes to a newer process", p, r)
 	}
+}
+
+// lostTrust returns the build from which the last move has taken the trust. It returns none if that move has given the trust back,
+// or if an operator has chosen a state since.
+func (h *history) lostTrust() build {
+	if h.last == 0 || h.seal.forced {
+		return 0
+	}
+	before := h.prefixes[h.last-1]
+	switch lost := before.lostTrust(); h.trusted {
+	case before.trusted:
+		return lost
+	case lost:
+		return 0
+	}
+	return before.trusted
 }
 
 // checkEarlyRulings checks that the order in which the reports arrive does not matter.
