@@ -84,6 +84,7 @@ func (l *checkLeader) appendEntries(now time.Duration) {
 			l.checkedIndex, l.hashedIndex = index, index
 		}
 		s.last.sealedAt, s.last, s.isOpen = now, nil, false
+		s.wanted = 0 // This seal may end the waits. Otherwise the members ask again when they execute it.
 	}
 }
 

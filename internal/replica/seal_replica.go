@@ -188,6 +188,7 @@ func (s *seals) noteStanding(own apply.Standing) {
 		r.quarantine.noteReplaced(own.Trust.Overruled)
 	}
 	if own.Sealed != before.Sealed {
+		s.askAt = r.now
 		r.checks.noteSealed(own.Sealed)
 	}
 	if own.Passed != nil && own.Passed != before.Passed {
