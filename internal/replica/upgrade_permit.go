@@ -31,7 +31,9 @@ func (u *upgrades) mayEndWayBack(now time.Duration, isDue bool, programs []membe
 	l.waitUntil = max(l.waitUntil, l.doubtedAt+u.responseTimeout())
 	since := max(l.doubtedAt, l.checkedAt+r.group.HeartbeatInterval)
 	needsCheck := func(p memberProgram) bool { return p.report.NeedsCheck && p.reportAt >= since }
-	if slices.ContainsFunc(programs, needsCheck) && now >= max(l.checkAt, r.checks.beginAt()) && !r.checkLeader.hasOpenWork() {
+	needsOperator := func(p memberProgram) bool { return p.report.Stopped && !p.report.NeedsCheck }
+	wouldHelp := slices.ContainsFunc(programs, needsCheck) && !slices.ContainsFunc(programs, needsOperator)
+	if wouldHelp && now >= max(l.checkAt, r.checks.beginAt()) && !r.checkLeader.hasOpenWork() {
 		l.checkAt = now + max(r.timeoutMax(), min(now-l.doubtedAt, trialPauseMax)) // Each attempt makes every member hash its state.
 		r.checks.askForCheckNow()
 	}

@@ -104,7 +104,8 @@ func (u *upgrades) currentReport() (report *programReport, known bool) {
 	r, current := u.r, u.own
 	current.Readiness, current.HoldsLevelZero = u.reportReadiness(), u.levelZero.held && !r.applier.Rules().Finalized()
 	blocks, lasts := u.blocksActivation()
-	current.Uncompared, current.Stopped, current.NeedsCheck = blocks && !lasts, lasts, blocks && current.Readiness.NeedsCheck
+	current.Uncompared, current.Stopped = blocks && !lasts, lasts
+	current.NeedsCheck = blocks && current.Readiness.NeedsCheck && !r.findings.hasFinding()
 	if r.seals.enabled {
 		current.Build = r.checks.build
 	}
