@@ -2,6 +2,7 @@ package replica
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/apply"
@@ -458,6 +459,10 @@ func (u *upgrades) status() wire.UpgradeStatus {
 	if u.isCaughtUpLeader() {
 		programs, complete := u.memberPrograms()
 		s.Blockers = append(upgradeBlockers(rules, programs), u.leader.doubted...)
+		if rules.Held && len(u.leader.doubted) == 0 { // Nothing is due, but the operator must know before ending the hold.
+			isUndoubted := func(p memberProgram) bool { return p.report == nil || !p.report.Stopped }
+			s.Blockers = append(s.Blockers, permitBlockers(slices.DeleteFunc(slices.Clone(programs), isUndoubted))...)
+		}
 		s.CanFinalize = !rules.Finalized() && len(s.Blockers) == 0
 		if err := u.leader.trial.err; err != nil {
 			s.Blockers = append(s.Blockers, wire.UpgradeBlocker{Server: u.r.shared.identity.Server, Reason: err.Error()})

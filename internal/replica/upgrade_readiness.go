@@ -156,6 +156,9 @@ func (u *upgrades) reportReadiness() readinessReport {
 	}
 	own := u.ownObstacle()
 	report := readinessReport{Obstacle: obstacleTexts[own], EndsSoon: own >= obstacleReplaying, NeedsCheck: u.needsCheck()}
+	if own == obstacleInDoubt {
+		report.Obstacle = "its state differs from the previous program's, or is in doubt: " + r.findings.problem().Error()
+	}
 	if !u.hasHigherLevel() {
 		return report
 	}
