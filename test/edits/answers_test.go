@@ -143,7 +143,7 @@ func (o *hallRollout) newHall(isNew bool, next hallRelease) statemachine.StateMa
 
 func startHall(t *testing.T, random *rand.Rand, next hallRelease) *hallRollout {
 	t.Log("the release:", next.name)
-	o := &hallRollout{ledgerRollout: &ledgerRollout{t: t, random: random, isNew: map[raft.ServerID]bool{}}, answers: map[int]bool{}}
+	o := &hallRollout{ledgerRollout: newRollout(t, random), answers: map[int]bool{}}
 	o.Cluster = servertest.Start(t, servertest.Options{
 		Seed:    random.Uint64(),
 		Machine: func(id raft.ServerID) statemachine.StateMachine { return o.newHall(o.isNew[id], next) },

@@ -16,16 +16,21 @@ import (
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/transport/memnet"
 )
 
-// A disorderlyRollout follows no script: restarts, snapshots, elections, partitions and payments come in any order, and at any
-// distance in time. So it cannot tell whether a faulty release leaves evidence, but only what must follow from evidence.
+// A disorderlyRollout follows no script: restarts, rebuilds, snapshots, elections, partitions and payments come in any order, and at
+// any distance in time. So it cannot tell whether a faulty release leaves evidence, but only what must follow from evidence.
 type disorderlyRollout struct {
 	*ledgerRollout
 	began       time.Time
 	hasFees     bool // the payments have begun to reach the edited code
 	hasSeenStop bool
+	rebuilds    bool          // a switch may bring another build of its program
+	down        raft.ServerID // a server that stays down during other steps, or zero
+	spared      raft.ServerID // a server that keeps the first build, and stays in reach, or zero
+	sealed      booked        // what a seal has recorded for a payment; zero if that is no booking
 
 	calls   sync.WaitGroup
 	mu      sync.Mutex
@@ -38,15 +43,17 @@ type paymentAnswer struct {
 }
 
 func startDisorder(t *testing.T, random *rand.Rand, next ledgerRelease) *disorderlyRollout {
-	o, servers := &disorderlyRollout{began: time.Now()}, []int{3, 3, 5}[random.IntN(3)]
+	o, servers := &disorderlyRollout{began: time.Now(), rebuilds: random.IntN(2) == 0, sealed: booked{}}, []int{3, 3, 5}[random.IntN(3)]
 	var witnesses []raft.ServerID
 	if random.IntN(4) == 0 {
 		witnesses = append(witnesses, raft.ServerID(servers))
 	}
 	t.Logf("%d servers, with the witnesses %v", servers, witnesses)
 	o.ledgerRollout = startLedgerFrom(t, random, servers, firstLedger, next, witnesses...)
+	if servers == 3 && len(witnesses) == 0 && o.oneIn(3) {
+		o.useShard()
+	}
 	o.mustPay(false)
-	time.Sleep(time.Second) // The servers record their build.
 	if o.oneIn(2) {
 		o.upgrade(client.UpgradeHold)
 	}
@@ -54,6 +61,17 @@ func startDisorder(t *testing.T, random *rand.Rand, next ledgerRelease) *disorde
 		o.hashTime = 30 * time.Millisecond
 	}
 	return o
+}
+
+// useShard sends the payments to a shard. The default group is held, because it would find nothing against a release.
+func (o *disorderlyRollout) useShard() {
+	o.upgrade(client.UpgradeHold)
+	set, err := o.Client().CreateShards(o.limited(), "ledgers", client.ShardOptions{Kind: "ledger", Count: 1})
+	require.NoError(o.t, err)
+	o.shard = set.For("")
+	o.group = o.shard.ChosenGroup()
+	o.logf("the payments go to group %d", o.group)
+	time.Sleep(checkTime)
 }
 
 func (o *disorderlyRollout) logf(format string, args ...any) {
@@ -94,7 +112,11 @@ func (o *disorderlyRollout) payMeanwhile() {
 }
 
 func (o *disorderlyRollout) restartSlowly(id raft.ServerID, isNew bool) {
-	o.stop(id, o.oneIn(2))
+	if id == o.down {
+		o.down = 0
+	} else {
+		o.stop(id, o.oneIn(2))
+	}
 	if o.oneIn(2) {
 		o.payMeanwhile()
 		o.pause()
@@ -104,11 +126,16 @@ func (o *disorderlyRollout) restartSlowly(id raft.ServerID, isNew bool) {
 
 // disturb does something that changes no server's program.
 func (o *disorderlyRollout) disturb() {
-	switch id := o.shuffled()[0]; o.random.IntN(9) {
+	id := slices.DeleteFunc(o.shuffled(), func(id raft.ServerID) bool { return id == o.down })[0]
+	kind := o.random.IntN(11)
+	if takesAway := kind == 0 || kind == 3 || kind == 4 || kind == 6; takesAway && id == o.spared {
+		return
+	}
+	switch kind {
 	case 0:
 		o.restartSlowly(id, o.isNew[id])
 	case 1:
-		o.logf("snapshot of server %d: %v", id, o.Server(id).TakeSnapshot(o.limited(), raft.DefaultGroup))
+		o.logf("snapshot of server %d: %v", id, o.Server(id).TakeSnapshot(o.limited(), o.group))
 	case 2:
 		o.logf("transfer to server %d: %v", id, o.Client().TransferLeadership(o.limited(), id))
 	case 3, 4: // This partition lasts into the next steps.
@@ -117,8 +144,78 @@ func (o *disorderlyRollout) disturb() {
 		o.Isolate(id)
 	case 5:
 		o.hasFees = true
+	case 6:
+		o.bringBack()
+		o.stop(id, o.oneIn(2))
+		o.down = id
+	case 7:
+		o.learnSeal()
 	default:
 		o.payMeanwhile()
+	}
+}
+
+func (o *disorderlyRollout) bringBack() {
+	if o.down != 0 {
+		o.start(o.down, o.isNew[o.down])
+		o.down = 0
+	}
+}
+
+// answered returns the payments that have succeeded so far.
+func (o *disorderlyRollout) answered() []int {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	ids := slices.Clone(o.acknowledged)
+	for id, answer := range o.answers {
+		if answer.err == nil {
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}
+
+// learnSeal asks for a check. If all members pass it, its seal covers the earlier answers.
+func (o *disorderlyRollout) learnSeal() {
+	ids := o.answered()
+	result, err := o.Client().Check(o.limited(), client.CheckNow)
+	if err != nil || !result.Agrees() || o.down != 0 || slices.ContainsFunc(o.IDs(), o.isInDoubt) {
+		return
+	}
+	if got, err := readLedger.Ask(o.limited(), o.Client(), true); err == nil {
+		o.requireSealed(got, ids, "after a check")
+	}
+}
+
+// isInDoubt is also true for a server that a seal has stopped.
+func (o *disorderlyRollout) isInDoubt(id raft.ServerID) bool {
+	return o.statusOf(id).Checks.ReplayDiffers != ""
+}
+
+// requireSealed compares a sealed ledger with the earlier ones, and records its payments.
+func (o *disorderlyRollout) requireSealed(got booked, ids []int, who any) {
+	o.t.Helper()
+	for id, amount := range o.sealed {
+		require.Equal(o.t, amount, got[id], "%v: the sealed payment %d is undone", who, id)
+	}
+	for _, id := range ids {
+		o.sealed[id] = got[id]
+		if b := o.sent[id]; !b.HasFee {
+			require.Equal(o.t, b.Amount, got[id], "%v: the payment %d is lost", who, id)
+		}
+	}
+}
+
+// requireSealsKept must hold at rest after any events, as long as no operator has chosen a state.
+func (o *disorderlyRollout) requireSealsKept() {
+	o.check(client.CheckNow)
+	for _, id := range o.IDs() {
+		got, err := o.read(id)
+		if err != nil {
+			require.ErrorIs(o.t, err, server.ErrQuarantined, "server %d", id)
+		} else if !o.isInDoubt(id) {
+			o.requireSealed(got, o.acknowledged, id)
+		}
 	}
 }
 
@@ -145,6 +242,11 @@ func (o *disorderlyRollout) run(switches []switchTo) map[int]paymentAnswer {
 	require.NoError(o.t, o.Network().SetFaults(faults))
 	for len(switches) > 0 || !o.oneIn(3) {
 		if len(switches) > 0 && o.oneIn(3) {
+			if o.rebuilds && o.oneIn(2) {
+				o.logf("both programs are built again")
+				o.edits++
+				o.reverts++
+			}
 			o.restartSlowly(switches[0].id, switches[0].isNew)
 			switches = switches[1:]
 		} else {
@@ -155,8 +257,12 @@ func (o *disorderlyRollout) run(switches []switchTo) map[int]paymentAnswer {
 			o.logf("no server is isolated")
 			o.Heal()
 		}
+		if o.oneIn(5) {
+			o.bringBack()
+		}
 	}
 	o.Heal()
+	o.bringBack()
 	require.NoError(o.t, o.Network().SetFaults(memnet.Faults{}))
 	o.calls.Wait()
 	time.Sleep(2 * checkTime)
@@ -192,30 +298,54 @@ func (o *disorderlyRollout) runWithRightAnswers(switches []switchTo) {
 
 func (o *disorderlyRollout) runFaulty() (outcome string) {
 	o.hasFees = o.oneIn(3)
-	unchanged := o.random.IntN(2) * o.random.IntN(len(o.IDs()))
-	switched := o.shuffled()[unchanged:]
+	ids, unchanged := o.shuffled(), o.random.IntN(2)*o.random.IntN(len(o.IDs()))
+	switched := ids[unchanged:]
+	if unchanged > 0 && o.oneIn(2) {
+		o.spared = ids[0]
+		o.logf("server %d is spared", o.spared)
+	}
 	o.acknowledge(o.run(switchAll(switched, true)))
-	if !o.hasSeenStop && unchanged == 0 {
+	o.requireSealsKept()
+	if !o.hasSeenStop && !slices.ContainsFunc(ids, o.isInDoubt) {
 		require.True(o.t, o.check(client.CheckNow).Agrees(), "the evidence has stopped no server: %s", o.problems())
+	} else {
+		o.upgrade(client.UpgradeRelease)
+		time.Sleep(checkTime)
+		require.False(o.t, o.isActivated())
+	}
+	if o.isActivated() {
 		return "no evidence"
 	}
-	for _, id := range o.IDs() {
-		isServing := o.serves(id)
-		require.True(o.t, isServing || o.isNew[id], "server %d has stopped with the previous program", id)
-		require.Equal(o.t, o.hasSeenStop && o.isNew[id], !isServing, "server %d: %s", id, o.problems())
-	}
-	o.upgrade(client.UpgradeRelease)
-	time.Sleep(checkTime)
-	require.False(o.t, o.isActivated())
-	if !o.hasSeenStop {
-		return "no fee"
-	}
+	isRejected := !slices.ContainsFunc(ids, func(id raft.ServerID) bool { return o.isStopped(id) != o.isNew[id] })
+	o.upgrade(client.UpgradeHold)
 	o.random.Shuffle(len(switched), func(i, j int) { switched[i], switched[j] = switched[j], switched[i] })
-	o.runWithRightAnswers(switchAll(switched, false))
-	if o.finishGoingBack() {
-		return "replaced a state"
+	if o.spared == 0 && !isRejected {
+		return o.goBackAfterAnAbsence(switched)
 	}
+	o.runWithRightAnswers(switchAll(switched, false))
+	o.requireSealsKept()
+	require.False(o.t, o.finishGoingBack(), "going back needs no repair")
 	return "went back"
+}
+
+// goBackAfterAnAbsence goes back from a build that may have got the trust. Its changed commands are then the new behaviour.
+func (o *disorderlyRollout) goBackAfterAnAbsence(switched []raft.ServerID) (outcome string) {
+	o.acknowledge(o.run(switchAll(switched, false)))
+	o.requireSealsKept()
+	outcome = "went back after an absence"
+	if !slices.ContainsFunc(o.IDs(), func(id raft.ServerID) bool { return !o.isStopped(id) }) {
+		clear(o.sealed)
+		outcome = "chose a state"
+	} else if slices.ContainsFunc(o.IDs(), o.isStopped) {
+		outcome = "replaced a state"
+	}
+	repair(o.t, o.Client(), o.IDs(), o.isStopped)
+	_, err := o.pay(true)
+	require.NoError(o.t, err)
+	o.requireSealsKept()
+	require.True(o.t, o.check(client.CheckNow).Agrees(), o.problems())
+	require.False(o.t, slices.ContainsFunc(o.IDs(), o.isStopped), o.problems())
+	return outcome
 }
 
 func (o *disorderlyRollout) runCorrect() (outcome string) {
@@ -247,7 +377,7 @@ func runDisorder(t *testing.T, seed uint64, releases []ledgerRelease, run func(*
 	t.Log(outcomes)
 }
 
-func TestEvidenceEndsAFaultyReleaseInAnyOrderOfEvents(t *testing.T) {
+func TestAFaultyReleaseUndoesNoSealedCommandInAnyOrderOfEvents(t *testing.T) {
 	slowtest.Mark(t)
 	runDisorder(t, testcluster.Seed(t), faultyLedgers, (*disorderlyRollout).runFaulty)
 }

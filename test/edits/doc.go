@@ -12,8 +12,9 @@
 // A release that adds a table, and writes to it before it is active, must end with every acknowledged command, at the latest
 // after going back. The same holds for the work of timers. A new command must succeed as soon as the last server is ready.
 //
-// A release that changes a result or moves a write, without a version, must give no wrong answer after its first evidence, and
-// going back must recover every acknowledged command. A correct release must stop no replica, and wait for no operator.
+// A release that changes a result or moves a write, without a version, must stop each server that differs from a seal. Only an
+// operator may undo a sealed command, and going back must recover every acknowledged one. A correct release must stop no replica,
+// and wait for no operator.
 //
 // Releases that turn atomic commands on or off must switch at one entry. Adding or removing an index must change no result.
 package edits

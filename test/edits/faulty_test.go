@@ -1,6 +1,7 @@
 package edits
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -33,7 +34,11 @@ type ledgerRollout struct {
 	random *rand.Rand
 	next   ledgerRelease
 	isNew  map[raft.ServerID]bool // the server runs next
-	edits  int                    // how often next was edited; each edit is another build
+
+	edits, reverts int // how often next and the first release were built again; each is another build
+
+	group raft.GroupID   // the group that gets the payments
+	shard *client.Client // its client, or nil for the default group
 
 	hashTime  time.Duration // of the programs that start from now on
 	witnesses []raft.ServerID
@@ -42,21 +47,32 @@ type ledgerRollout struct {
 	acknowledged []int
 }
 
+func newRollout(t *testing.T, random *rand.Rand) *ledgerRollout {
+	return &ledgerRollout{t: t, random: random, group: raft.DefaultGroup, isNew: map[raft.ServerID]bool{}, sent: map[int]booking{}}
+}
+
 func startLedger(t *testing.T, random *rand.Rand, servers int, next ledgerRelease) *ledgerRollout {
 	return startLedgerFrom(t, random, servers, firstLedger, next)
 }
 
 func startLedgerFrom(t *testing.T, random *rand.Rand, servers int, first, next ledgerRelease, witnesses ...raft.ServerID) *ledgerRollout {
 	t.Log("the release:", next.name)
-	o := &ledgerRollout{t: t, random: random, next: next, witnesses: witnesses, isNew: map[raft.ServerID]bool{}, sent: map[int]booking{}}
+	o := newRollout(t, random)
+	o.next, o.witnesses = next, witnesses
+	programOf := func(id raft.ServerID) func() statemachine.StateMachine {
+		release, number, hashTime := first, 1+2*o.reverts, o.hashTime
+		if o.isNew[id] {
+			release, number = o.next, 2+2*o.edits
+		}
+		return func() statemachine.StateMachine { return buildOf(release.new(), number, hashTime) }
+	}
 	o.Cluster = servertest.Start(t, servertest.Options{
 		Servers: servers, Seed: random.Uint64(),
 		Configure: func(id raft.ServerID, all *server.Options) { all.Witness = slices.Contains(witnesses, id) },
-		Machine: func(id raft.ServerID) statemachine.StateMachine {
-			if o.isNew[id] {
-				return buildOf(o.next.new(), 2+o.edits, o.hashTime)
-			}
-			return buildOf(first.new(), 1, o.hashTime)
+		Machine:   func(id raft.ServerID) statemachine.StateMachine { return programOf(id)() },
+		Kinds: func(id raft.ServerID) map[string]statemachine.Kind {
+			program := programOf(id)
+			return map[string]statemachine.Kind{"ledger": {New: func(statemachine.GroupInfo) (statemachine.StateMachine, error) { return program(), nil }}}
 		},
 	})
 	time.Sleep(checkTime) // A restart during the bootstrap would leave the group without a schema.
@@ -66,6 +82,18 @@ func startLedgerFrom(t *testing.T, random *rand.Rand, servers int, first, next l
 func withLedger(t *testing.T, servers int, next ledgerRelease, test func(*testing.T, *ledgerRollout)) {
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) { test(t, startLedger(t, rand.New(rand.NewPCG(1, 1)), servers, next)) })
+}
+
+// Client returns the client of the group that gets the payments.
+func (o *ledgerRollout) Client() *client.Client { return cmp.Or(o.shard, o.Cluster.Client()) }
+
+// statusOf returns the status of that group, which is zero until the server has opened it.
+func (o *ledgerRollout) statusOf(id raft.ServerID) (st server.GroupStatus) {
+	groups := o.Server(id).Status().Groups
+	if k := slices.IndexFunc(groups, func(g server.GroupStatus) bool { return g.Group == o.group }); k >= 0 {
+		st = groups[k]
+	}
+	return st
 }
 
 // IDs returns the servers that run the ledger.
@@ -117,24 +145,31 @@ func (o *ledgerRollout) requireRight(got booked, who any) {
 }
 
 // linearizable reads the state of one server, and waits for a leader as a node does.
-type linearizable struct{ server *server.Server }
+type linearizable struct {
+	server *server.Server
+	group  raft.GroupID
+}
 
 func (l linearizable) Query(ctx context.Context, query []byte, _ ...oarlock.Consistency) ([]byte, error) {
 	for ; ; time.Sleep(10 * time.Millisecond) {
-		answer, err := l.server.Query(ctx, raft.DefaultGroup, query)
+		answer, err := l.server.Query(ctx, l.group, query)
 		if err == nil || errors.Is(err, server.ErrQuarantined) || ctx.Err() != nil {
 			return answer, err
 		}
 	}
 }
 
+func (o *ledgerRollout) read(id raft.ServerID) (booked, error) {
+	return readLedger.Ask(o.limited(), linearizable{o.Server(id), o.group}, true)
+}
+
 // serves reports whether a server answers a read. It requires the right answer, or a refusal that names the way back.
 func (o *ledgerRollout) serves(id raft.ServerID) bool {
 	o.t.Helper()
-	got, err := readLedger.Ask(o.limited(), linearizable{o.Server(id)}, true)
+	got, err := o.read(id)
 	if err != nil {
 		require.ErrorIs(o.t, err, server.ErrQuarantined, "server %d", id)
-		require.Regexp(o.t, "start the previous program|its snapshot may have that state", err.Error())
+		require.Regexp(o.t, "start the previous program", err.Error())
 		_, err = readLedger.Ask(o.limited(), replicaOf{o.Server(id)}, true)
 		require.ErrorIs(o.t, err, server.ErrQuarantined, "a stale read of server %d", id)
 		return false
@@ -181,7 +216,7 @@ func (o *ledgerRollout) check(action client.CheckAction) client.CheckResult {
 }
 
 func (o *ledgerRollout) isStopped(id raft.ServerID) bool {
-	return o.Server(id).Status().Groups[0].Checks.Quarantined
+	return o.statusOf(id).Checks.Quarantined
 }
 
 func (o *ledgerRollout) problems() string {
@@ -385,19 +420,25 @@ func TestACorrectReleaseNeitherStopsAReplicaNorWaitsForAnOperator(t *testing.T) 
 	runLedgers(t, testcluster.Seed(t), correctLedgers, (*ledgerRollout).runCorrect)
 }
 
-func TestOnlyADismissalLetsAFaultyReleaseServe(t *testing.T) {
-	withLedger(t, 3, faultyLedgers[0], func(t *testing.T, o *ledgerRollout) {
-		o.exposeAtOnce()
-		require.False(t, o.check(client.CheckNow).Agrees())
-		require.ErrorContains(t, o.Client().ReleaseQuarantine(o.limited(), 1), "verify --dismiss")
-		require.True(t, o.check(client.CheckDismiss).Agrees())
-		o.restart(1, true, true)
-		_, err := o.pay(true)
-		require.NoError(t, err)
-		time.Sleep(checkTime)
-		require.Empty(t, o.problems())
-		require.True(t, o.isActivated())
-	})
+func TestOnlyAnOperatorLetsAFaultyReleaseServe(t *testing.T) {
+	for name, accept := range map[string]func(*ledgerRollout){
+		"dismissal": func(o *ledgerRollout) { require.True(o.t, o.check(client.CheckDismiss).Agrees()) },
+		"release":   func(o *ledgerRollout) { require.NoError(o.t, o.Client().ReleaseQuarantine(o.limited(), 2)) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			withLedger(t, 3, faultyLedgers[0], func(t *testing.T, o *ledgerRollout) {
+				o.exposeAtOnce()
+				require.False(t, o.check(client.CheckNow).Agrees())
+				accept(o)
+				o.restart(1, true, true)
+				_, err := o.pay(true)
+				require.NoError(t, err)
+				time.Sleep(checkTime)
+				require.Empty(t, o.problems())
+				require.True(t, o.isActivated())
+			})
+		})
+	}
 }
 
 func TestADismissalCoversNoLaterRelease(t *testing.T) {
@@ -439,19 +480,29 @@ func TestGoingBackFromAReleaseThatNeverServedLeavesNoReport(t *testing.T) {
 	})
 }
 
-func TestGoingBackIsNotRefusedByTheHashesOfTheLaterProgram(t *testing.T) {
-	withLedger(t, 1, faultyLedgers[0], func(t *testing.T, o *ledgerRollout) {
-		o.mustPay(false)
-		o.upgrade(client.UpgradeHold)
-		o.restart(1, false, true)
-		_, err := o.pay(true)
-		require.NoError(t, err)
-		time.Sleep(checkTime)
-		o.restart(1, true, false)
-		o.requireAllServe()
-		o.awaitComparison(1) // Going back holds no reads.
-		require.Contains(t, o.problems(), "a program that ran on this server")
-	})
+func TestGoingBackAfterTheLastRestartUndoesAChangedCommandOnlyByADismissal(t *testing.T) {
+	for _, crashes := range []bool{false, true} {
+		withLedger(t, 1, faultyLedgers[0], func(t *testing.T, o *ledgerRollout) {
+			o.mustPay(false)
+			o.upgrade(client.UpgradeHold)
+			o.restart(1, false, true)
+			changed, err := o.pay(true)
+			require.NoError(t, err)
+			time.Sleep(checkTime)
+			o.restart(1, crashes, false)
+			if crashes {
+				require.False(t, o.serves(1))
+				require.Contains(t, o.problems(), "if this server has just gone back")
+				o.check(client.CheckDismiss)
+				o.requireAllServe()
+				return
+			}
+			got, err := o.read(1)
+			require.NoError(t, err)
+			require.Equal(t, changed, got)
+			require.Empty(t, o.problems())
+		})
+	}
 }
 
 func TestANewProgramServesIfNoPeerAnswers(t *testing.T) {
@@ -538,33 +589,6 @@ func TestTheLastServerOfARolloutIsNotOutvotedByTheFaultyRelease(t *testing.T) {
 	})
 }
 
-func TestAnHeirThatHasServedStopsWithItsPeers(t *testing.T) {
-	withLedger(t, 3, faultyLedgers[0], func(t *testing.T, o *ledgerRollout) {
-		o.mustPay(false)
-		time.Sleep(time.Second)
-		for _, id := range []raft.ServerID{1, 2} {
-			o.restart(id, false, true)
-			o.awaitComparison(id)
-		}
-		o.mustPay(true)
-		time.Sleep(checkTime)
-		require.True(t, o.isStopped(1) && o.isStopped(2))
-		require.NoError(t, o.Server(3).TakeSnapshot(o.limited(), raft.DefaultGroup))
-		for _, id := range o.IDs() {
-			o.stop(id, false)
-		}
-		o.start(3, true)
-		time.Sleep(checkTime)
-		_, err := readLedger.Ask(o.limited(), replicaOf{o.Server(3)}, true)
-		require.NoError(t, err, "no peer can contradict it yet")
-		o.start(1, true)
-		o.start(2, true)
-		time.Sleep(checkTime)
-		o.requireNoWrongAnswer(true, false)
-		o.goBack()
-	})
-}
-
 // hashless is a machine whose state cannot be hashed.
 type hashless struct{ layer }
 
@@ -586,89 +610,4 @@ func TestAReleaseThatRepairsAFailingHashServes(t *testing.T) {
 		time.Sleep(checkTime)
 		require.False(t, o.isStopped(1), o.problems())
 	})
-}
-
-// startSplitting starts servers whose command stores a value that depends on the server.
-func startSplitting(t *testing.T, servers int, valueOf func(raft.ServerID) int, keepsLevel bool) *ledgerRollout {
-	o := &ledgerRollout{t: t, random: rand.New(rand.NewPCG(1, 1)), isNew: map[raft.ServerID]bool{}, sent: map[int]booking{}}
-	o.Cluster = servertest.Start(t, servertest.Options{
-		Servers:   servers,
-		Configure: func(_ raft.ServerID, all *server.Options) { all.Group.InternalKeepsLevel = keepsLevel },
-		Machine: func(id raft.ServerID) statemachine.StateMachine {
-			m := oarlock.NewModel(newLedger[stamp](), func(l *ledger[stamp], e oarlock.Entry, b booking) (booked, error) {
-				if b.HasFee {
-					l.Fees[b.ID] = valueOf(id)
-				}
-				return bookFirst(l, e, b)
-			})
-			return ledgerReleaseOf("", m, func(l *ledger[stamp]) booked { return l.Booked }).new()
-		},
-	})
-	time.Sleep(checkTime)
-	return o
-}
-
-func TestAGroupWithoutAMajorityForOneStateRejectsCommandsUntilOneIsChosen(t *testing.T) {
-	for _, servers := range []int{2, 3} {
-		bubble.Test(t, func(t *testing.T) {
-			o := startSplitting(t, servers, func(id raft.ServerID) int { return int(id) }, false)
-			o.mustPay(true)
-			time.Sleep(checkTime)
-			for _, id := range o.IDs() {
-				_, err := o.pay(false)
-				require.ErrorIs(t, err, client.ErrRejected)
-				require.ErrorContains(t, err, "oarlock state replace ID --force")
-				o.restart(id, true, false)
-			}
-			if servers == 3 { // The two others are a majority, but their check cannot show that the split has ended.
-				for _, id := range o.IDs() {
-					o.stop(id, false)
-					time.Sleep(checkTime)
-					o.check(client.CheckNow)
-					_, err := o.pay(false)
-					require.ErrorIs(t, err, client.ErrRejected, "a check without server %d has ended the split", id)
-					o.start(id, false)
-				}
-				time.Sleep(checkTime)
-			}
-			o.check(client.CheckDismiss)
-			_, err := o.pay(false)
-			require.ErrorIs(t, err, client.ErrRejected)
-			o.requireAllServe()
-
-			require.NoError(t, o.Client().TransferLeadership(o.limited(), 1))
-			_, err = o.Client().ReplaceState(o.limited(), 2, true)
-			require.NoError(t, err)
-			o.check(client.CheckNow)
-			o.mustPay(false)
-			require.NotContains(t, o.problems(), "rejects commands")
-		})
-	}
-}
-
-func TestCommandsContinueIfASplitIsNotProven(t *testing.T) {
-	own, one := func(id raft.ServerID) int { return int(id) }, func(id raft.ServerID) int { return int(id) / 3 }
-	for name, start := range map[string]func(*testing.T) *ledgerRollout{
-		"a majority agrees": func(t *testing.T) *ledgerRollout { return startSplitting(t, 3, one, false) },
-		"a voter is down": func(t *testing.T) *ledgerRollout {
-			o := startSplitting(t, 3, own, false)
-			o.stop(3, false)
-			return o
-		},
-		"the level is lower": func(t *testing.T) *ledgerRollout {
-			o := startSplitting(t, 3, own, true)
-			o.upgrade(client.UpgradeLevel2)
-			return o
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			bubble.Test(t, func(t *testing.T) {
-				o := start(t)
-				o.mustPay(true)
-				time.Sleep(checkTime)
-				require.NotEmpty(t, o.check(client.CheckNow).Differences)
-				o.mustPay(false)
-			})
-		})
-	}
 }

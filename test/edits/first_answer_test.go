@@ -129,7 +129,7 @@ func (o *hallRollout) otherNewServer() raft.ServerID {
 	return slices.DeleteFunc(o.IDs(), func(id raft.ServerID) bool { return id == o.old || id == leader })[0]
 }
 
-func (o *hallRollout) transferTo(id raft.ServerID) {
+func (o *ledgerRollout) transferTo(id raft.ServerID) {
 	require.NoError(o.t, o.Client().TransferLeadership(o.limited(), id))
 	time.Sleep(100 * time.Millisecond) // The old server learns of it.
 }
@@ -202,25 +202,26 @@ func TestAServerThatIsDownDoesNotDelayTheCheckOfAHarmlessDifference(t *testing.T
 }
 
 func TestAHarmlessDifferenceDoesNotHideARefusalThatChangesTheState(t *testing.T) {
-	for name, c := range map[string]struct {
-		release          hallRelease
-		harmless, faulty ticket
-	}{
-		"a reworded result":          {faultyHalls[2], ticket{Seat: 1}, ticket{IsSpecial: true}},
-		"an error for a mild ticket": {faultyHalls[1], ticket{IsSpecial: true, IsMild: true}, ticket{Seat: 1, IsSpecial: true}},
-	} {
-		t.Run(name, func(t *testing.T) {
-			withHall(t, c.release, func(t *testing.T, o *hallRollout) {
-				o.newHashTime.Store(int64(100 * time.Millisecond))
-				checks := o.Server(o.old).Status().Groups[0].Checks.Checks
-				require.NoError(t, o.buy(t.Context(), c.harmless))
-				time.Sleep(time.Millisecond)
-				require.Greater(t, o.Server(o.old).Status().Groups[0].Checks.Checks, checks, "the answers were equal")
-				require.NoError(t, o.buy(t.Context(), c.faulty))
-				o.requireTrueAnswers()
-			})
-		})
-	}
+	withHall(t, faultyHalls[2], func(t *testing.T, o *hallRollout) {
+		o.newHashTime.Store(int64(100 * time.Millisecond))
+		checks := o.statusOf(o.old).Checks.Checks
+		require.NoError(t, o.buy(t.Context(), ticket{Seat: 1})) // Its result is reworded.
+		time.Sleep(time.Millisecond)
+		require.Greater(t, o.statusOf(o.old).Checks.Checks, checks, "the answers were equal")
+		require.NoError(t, o.buy(t.Context(), ticket{IsSpecial: true}))
+		o.requireTrueAnswers()
+	})
+}
+
+func TestARefusalByOnlyOneBuildStopsItAlthoughTheStatesAreEqual(t *testing.T) {
+	withHall(t, faultyHalls[1], func(t *testing.T, o *hallRollout) {
+		require.NoError(t, o.buy(t.Context(), ticket{IsSpecial: true, IsMild: true})) // The first release refuses it by a result.
+		time.Sleep(time.Second)
+		for _, id := range o.IDs() {
+			require.Equal(t, id != o.old, o.isStopped(id), "server %d", id)
+		}
+		o.requireTrueAnswers()
+	})
 }
 
 func TestALeaderThatHasSeenProofSendsNoAnswerWhileItWaitsForAVoter(t *testing.T) {

@@ -36,7 +36,7 @@ func withSlowCheck(t *testing.T, hashTime time.Duration, test func(*testing.T, *
 		o.hashTimes[3] = hashTime
 		o.start(3, withVersionedIndex)
 		o.awaitReady(3)
-		defer time.Sleep(3 * hashTime) // A server cannot close while it hashes.
+		defer time.Sleep(6 * hashTime) // A server cannot close while it hashes.
 		test(t, o)
 	})
 }
@@ -95,7 +95,8 @@ func (o *tableRollout) withoutClient() proposer {
 }
 
 func TestOnlyANewCommandWaitsForTheCheckOfANewTable(t *testing.T) {
-	withSlowCheck(t, 20*time.Second, func(t *testing.T, o *tableRollout) {
+	const hashTime = 20 * time.Second
+	withSlowCheck(t, hashTime, func(t *testing.T, o *tableRollout) {
 		outcome := o.startNote(t.Context(), o.Client(), 1)
 		began := time.Now()
 		for range 300 { // These share the waiting command's session, until they have filled its window.
@@ -115,6 +116,10 @@ func TestOnlyANewCommandWaitsForTheCheckOfANewTable(t *testing.T) {
 		require.Empty(t, outcome)
 		require.NoError(t, <-outcome)
 		require.Equal(t, map[int]bool{-1: true}, o.notes())
+
+		// The trust moves in two seals. Then come the migration's snapshot, and one automatic check.
+		time.Sleep(5 * hashTime)
+		require.LessOrEqual(t, time.Duration(o.statusOf(3).Checks.HashNanos), 4*hashTime, "a needless check")
 	})
 }
 

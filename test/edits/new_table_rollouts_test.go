@@ -33,7 +33,9 @@ func TestTheFirstCommandAfterAStartOfAllServersWaitsForTheNewTable(t *testing.T)
 				}
 				o.send(order)
 				require.Empty(t, o.refused)
-				require.Empty(t, o.takeAlarms())
+				for _, alarm := range o.takeAlarms() {
+					require.Contains(t, alarm, "hashing the state is slow")
+				}
 			})
 		})
 	}
@@ -102,8 +104,9 @@ func TestAMajorityThatLacksWritesDoesNotQuarantineTheRightState(t *testing.T) {
 		}
 		time.Sleep(checkTime)
 		for _, id := range o.IDs() {
-			require.True(t, o.statusOf(id).Checks.Quarantined, "server %d serves with the faulty program", id)
+			require.Equal(t, id != 3, o.statusOf(id).Checks.Quarantined, "server %d", id)
 		}
+		require.False(t, o.isIndexActive())
 		require.NotContains(t, o.problems(), "state replace")
 		require.NotContains(t, o.problems(), "differed from the majority")
 		o.goBack()

@@ -6,6 +6,7 @@ import (
 	"flag"
 	"fmt"
 	"log/slog"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -107,7 +108,7 @@ func (o *tableRollout) send(kind string) {
 	case err == nil:
 		o.acknowledged[o.lastID] = kind
 	case ctx.Err() != nil: // Every running server has stopped serving.
-		require.ErrorContains(o.t, err, "start the previous program")
+		require.ErrorContains(o.t, err, server.ErrQuarantined.Error())
 	case kind == order:
 		require.ErrorContains(o.t, err, "not active yet")
 		o.refused[o.lastID] = kind
@@ -289,10 +290,37 @@ func (o *tableRollout) goBack() {
 	}
 	o.kinds = []string{gift}
 	o.deploy(withoutIndex, true, o.sendSome)
-	for id, kind := range o.refused {
-		o.acknowledged[id] = kind // Going back executes them.
+	time.Sleep(checkTime)
+	isStopped := func(id raft.ServerID) bool { return o.statusOf(id).Checks.Quarantined }
+	if !slices.ContainsFunc(o.IDs(), isStopped) {
+		maps.Copy(o.acknowledged, o.refused) // Going back executes them.
+	} else {
+		require.NotEmpty(o.t, o.refused, "only a sealed refusal of the new program may stop the previous one")
+		repair(o.t, o.Client(), o.IDs(), isStopped)
 	}
 	o.requireWhole()
+}
+
+// repair is an operator who has gone back after the trust has moved. If no server has kept the sealed state, it chooses one.
+func repair(t *testing.T, c *client.Client, ids []raft.ServerID, isStopped func(raft.ServerID) bool) {
+	ctx, cancel := context.WithTimeout(t.Context(), 10*checkTime)
+	defer cancel()
+	if !slices.ContainsFunc(ids, func(id raft.ServerID) bool { return !isStopped(id) }) {
+		require.NoError(t, c.ReleaseQuarantine(ctx, ids[0]))
+		time.Sleep(checkTime)
+	}
+	for _, id := range ids {
+		_, err := c.Check(ctx, client.CheckNow)
+		require.NoError(t, err)
+		if !isStopped(id) {
+			continue
+		}
+		if _, err = c.ReplaceState(ctx, id, false); err != nil {
+			require.ErrorContains(t, err, "a majority of the voters has the state")
+			_, err = c.ReplaceState(ctx, id, true)
+			require.NoError(t, err)
+		}
+	}
 }
 
 // awaitReady waits for a server as Node.WaitReady does.
@@ -441,7 +469,7 @@ func TestADifferenceOutlastsTheOnlyServerThatCompletedTheCommand(t *testing.T) {
 			require.Empty(t, o.awaitChecks())
 		}
 		o.send(order)
-		require.Contains(t, o.awaitChecks(), "lacks acknowledged writes")
+		require.Contains(t, o.awaitChecks(), "it has refused commands because they write to a table")
 		o.stop(leader, true)
 		time.Sleep(checkTime)
 		_, err = o.Client().ChangeMembership(t.Context(), raft.MembershipChange{Changes: []raft.Change{{Kind: raft.ChangeRemove, Member: raft.Member{ID: leader}}}})
@@ -466,9 +494,12 @@ func TestAStreamOfRefusalsNeitherBlocksMemberWaitNorTheActivation(t *testing.T) 
 			o.stop(id, false)
 			o.start(id, withEarlyIndex)
 			require.Empty(t, o.awaitChecks())
-			before := o.statusOf(id).Checks.Checks
+			before, checksMax := o.statusOf(id).Checks.Checks, uint64(checkTime/(100*time.Millisecond)) // the pace of mixed builds
+			if id == 3 {
+				checksMax = 10
+			}
 			time.Sleep(checkTime)
-			require.Less(t, o.statusOf(id).Checks.Checks-before, uint64(10))
+			require.Less(t, o.statusOf(id).Checks.Checks-before, checksMax)
 		}
 		require.True(t, o.isIndexActive())
 	})

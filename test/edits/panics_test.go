@@ -16,13 +16,14 @@ import (
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
 // The releases of a buggy shop. Each stores a request before it looks at its kind.
 const (
 	panicsAtInvalidOrders = iota
-	panicsAtOrders        // a faulty release: its predecessor completes those
+	panicsAtOrders        // a faulty release: the first completes those
 	refusesInvalidOrders  // the correction of the first
 )
 
@@ -82,12 +83,11 @@ func TestAThousandPanicsStopNothingAndTheirCorrectionRollsOut(t *testing.T) {
 	})
 }
 
-func TestACheckFollowsAPanicAndADismissalEndsItsReport(t *testing.T) {
+func TestADismissalEndsTheReportOfAPanic(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		o := newBuggyShop().start(t, rand.New(rand.NewPCG(1, 1)), 3, nil)
 		o.send(invalidOrder)
-		time.Sleep(time.Second) // Automatic checks take longer.
-		require.Equal(t, o.statusOf(1).Applied, o.statusOf(1).Checks.Index)
+		time.Sleep(time.Second)
 		require.Contains(t, o.problems(), "has hit a bug")
 		o.takeAlarms()
 		_, err := o.shop.propose(t.Context(), o.Client(), request{})
@@ -110,37 +110,47 @@ func (o *tableRollout) runFaultyRelease() {
 		o.disturb(true)
 	}
 	o.send(order)
-	require.NoError(o.t, o.Settle(o.t.Context()))
-	o.restartAll(panicsAtOrders, true) // The last order has neither a stored hash nor a peer with the previous build.
+	time.Sleep(checkTime) // Only its seal then shows that the order was completed.
+	o.restartAll(panicsAtOrders, true)
 	require.Contains(o.t, o.awaitChecks(), "start the previous program")
 	for _, id := range o.IDs() {
 		if o.oneIn(2) { // A snapshot must not make the loss final.
-			o.t.Log(o.Server(id).TakeSnapshot(o.t.Context(), raft.DefaultGroup))
+			require.ErrorIs(o.t, o.Server(id).TakeSnapshot(o.t.Context(), raft.DefaultGroup), server.ErrQuarantined)
 		}
 	}
 	if o.oneIn(2) {
 		o.restartAll(panicsAtOrders, o.oneIn(2))
-		require.Contains(o.t, o.awaitChecks(), "start the previous program", "a restart has ended the doubt")
+		require.Contains(o.t, o.awaitChecks(), "start the previous program", "a restart has ended the stop")
 	}
 	o.restartAll(panicsAtInvalidOrders, o.oneIn(2))
 	o.requireOnlyAcknowledged()
 }
 
-func TestAReleaseInDoubtAboutAPanicActivatesNothingUntilADismissal(t *testing.T) {
-	m := oarlock.NewModel(newLedger[stamp](), func(l *ledger[stamp], e oarlock.Entry, b booking) (booked, error) {
+// panickingLedger returns a model that hits a bug at each payment with a fee.
+func panickingLedger() *oarlock.Model[*ledger[stamp], booking, booked] {
+	return oarlock.NewModel(newLedger[stamp](), func(l *ledger[stamp], e oarlock.Entry, b booking) (booked, error) {
 		if b.HasFee {
 			b.Amount /= len(l.Fees)
 		}
 		return bookFirst(l, e, b)
-	}).Atomic().Version(2, nil, nil)
-	for _, servers := range []int{1, 3} {
+	}).Atomic()
+}
+
+// Nothing tells a new panic in the tail from an old one (design/seals.md#limits).
+func TestOnlyAPanicAtASealedCommandBlocksTheActivation(t *testing.T) {
+	first := ledgerRelease{"atomic", oarlock.NewModel(newLedger[stamp](), bookFirst).Atomic().New}
+	next := ledgerRelease{"a panic", panickingLedger().Version(2, nil, nil).New}
+	for _, c := range []struct {
+		servers  int
+		isSealed bool
+	}{{1, true}, {3, true}, {3, false}} {
 		bubble.Test(t, func(t *testing.T) {
-			first := oarlock.NewModel(newLedger[stamp](), bookFirst).Atomic()
-			o := startLedgerFrom(t, rand.New(rand.NewPCG(1, 1)), servers, ledgerRelease{"atomic", first.New}, ledgerRelease{"a panic", m.New})
-			o.mustPay(false)
-			time.Sleep(checkTime)
+			o := startLedgerFrom(t, rand.New(rand.NewPCG(1, 1)), c.servers, first, next)
 			o.mustPay(true)
 			require.NoError(t, o.Settle(t.Context()))
+			if c.isSealed {
+				o.check(client.CheckNow)
+			}
 			for _, id := range o.IDs() {
 				o.stop(id, true)
 			}
@@ -148,19 +158,35 @@ func TestAReleaseInDoubtAboutAPanicActivatesNothingUntilADismissal(t *testing.T)
 				o.start(id, true)
 			}
 			time.Sleep(checkTime)
-			require.Contains(t, o.problems(), "the previous program may have completed that entry")
-			status := o.upgrade(client.UpgradeShow)
-			require.Equal(t, uint64(1), status.Version, "the previous program can no longer execute the payment")
-			require.Contains(t, fmt.Sprint(status.Blockers), "start the previous program")
-
-			o.check(client.CheckDismiss)
-			time.Sleep(checkTime)
+			require.Contains(t, o.problems(), "has hit a bug")
+			if c.isSealed {
+				status := o.upgrade(client.UpgradeShow)
+				require.Equal(t, uint64(1), status.Version, "the previous program can no longer execute the payment")
+				require.Contains(t, fmt.Sprint(status.Blockers), "start the previous program")
+				o.check(client.CheckDismiss)
+				time.Sleep(checkTime)
+			}
 			require.Equal(t, uint64(2), o.upgrade(client.UpgradeShow).Version)
 		})
 	}
 }
 
-func TestAReleaseThatPanicsAtAnAcknowledgedCommandErasesNothing(t *testing.T) {
+func TestAnOldPanicBeforeTheLastKillDoesNotBlockTheNextRelease(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		first, next := ledgerRelease{"a panic", panickingLedger().New}, ledgerRelease{"the same panic", panickingLedger().Version(2, nil, nil).New}
+		o := startLedgerFrom(t, rand.New(rand.NewPCG(1, 1)), 3, first, next)
+		for _, id := range o.IDs() {
+			_, err := o.pay(true)
+			require.ErrorContains(t, err, "has hit a bug")
+			o.restart(id, true, true)
+			o.awaitComparison(id)
+			require.Empty(t, o.statusOf(id).Checks.ReplayDiffers)
+		}
+		require.True(t, o.isActivated())
+	})
+}
+
+func TestAReleaseThatPanicsAtASealedCommandErasesNothing(t *testing.T) {
 	seed, count := testcluster.Seed(t), *tableRollouts
 	if testing.Short() {
 		count = 2

@@ -46,19 +46,8 @@ func (o *tableRollout) replaceStates() (hasReplaced bool) {
 	return hasReplaced
 }
 
-// requireNoReplacement checks that nothing advises to replace a state, and that the server refuses it.
-func (o *tableRollout) requireNoReplacement(id raft.ServerID) {
-	result, err := o.Client().Check(o.t.Context(), client.CheckNow)
-	require.NoError(o.t, err)
-	require.Contains(o.t, fmt.Sprint(result.Differences), "start the previous program")
-	require.NotContains(o.t, fmt.Sprint(result, o.problems(), o.takeAlarms()), "state replace")
-	_, err = o.Client().ReplaceState(o.t.Context(), id, false)
-	require.ErrorIs(o.t, err, client.ErrRejected)
-	require.ErrorContains(o.t, err, "the replacement would lose them")
-}
-
-// outvoteThirdServer gives the first two servers the faulty release, which refuses an acknowledged order in its replay.
-// They serve only because an operator accepts that.
+// outvoteThirdServer gives the first two servers the faulty release, which refuses an acknowledged order in its replay. That
+// leaves their states empty.
 func (o *tableRollout) outvoteThirdServer() {
 	o.send(order)
 	require.NoError(o.t, o.Settle(o.t.Context()))
@@ -66,16 +55,19 @@ func (o *tableRollout) outvoteThirdServer() {
 		o.stop(id, true)
 		o.start(id, withEarlyIndex)
 		time.Sleep(checkTime)
+		require.True(o.t, o.statusOf(id).Checks.Quarantined, "server %d serves a state that lacks the order", id)
 	}
-	o.dismiss()
-	time.Sleep(checkTime)
-	require.NoError(o.t, o.Client().TransferLeadership(o.t.Context(), 1))
 }
 
 func TestTheStateOfThePreviousProgramIsNotReplacedByOneThatLacksWrites(t *testing.T) {
 	withShop(t, 3, nil, func(t *testing.T, o *tableRollout) {
 		o.outvoteThirdServer()
-		o.requireNoReplacement(3)
+		o.dismiss() // It never chooses between states.
+		time.Sleep(checkTime)
+		require.Contains(t, o.problems(), "start the previous program")
+		require.NotContains(t, fmt.Sprint(o.problems(), o.takeAlarms()), "state replace")
+		_, err := o.Server(3).ReplaceState(t.Context(), raft.DefaultGroup, false)
+		require.ErrorIs(t, err, server.ErrRejected)
 		o.stop(3, false)
 		o.start(3, withoutIndex)
 		require.NotContains(t, o.problems(), "state replace", "the advice returns after a restart")
@@ -84,10 +76,15 @@ func TestTheStateOfThePreviousProgramIsNotReplacedByOneThatLacksWrites(t *testin
 	})
 }
 
-func TestForceReplacesAStateByOneThatLacksWrites(t *testing.T) {
+func TestAReleaseChoosesAStateThatLacksWrites(t *testing.T) {
 	withShop(t, 3, nil, func(t *testing.T, o *tableRollout) {
 		o.outvoteThirdServer()
-		_, err := o.Client().ReplaceState(t.Context(), 3, true)
+		require.NoError(t, o.Client().ReleaseQuarantine(t.Context(), 1))
+		time.Sleep(checkTime)
+		for _, id := range o.IDs() {
+			require.Equal(t, id == 3, o.statusOf(id).Checks.Quarantined, "server %d", id)
+		}
+		_, err := o.Client().ReplaceState(t.Context(), 3, false)
 		require.NoError(t, err)
 		got, err := o.shop.stock.Ask(t.Context(), replicaOf{o.Server(3)}, true)
 		require.NoError(t, err)

@@ -16,7 +16,6 @@ import (
 	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
-	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
@@ -185,7 +184,7 @@ func TestALostTimerIsNamedDuringAHoldAndByABackup(t *testing.T) {
 	withTimedShop(t, 3, func(t *testing.T, o *tableRollout) {
 		o.loseTimer()
 		blockers := o.upgrade(client.UpgradeShow).Blockers
-		require.Len(t, blockers, 1)
+		require.Len(t, blockers, 3)
 		require.Regexp(t, "the work of a timer.*to give up that work", blockers[0].Reason)
 		var notices []string
 		_, err := o.Client().Backup(t.Context(), io.Discard, client.BackupOptions{})
@@ -196,6 +195,7 @@ func TestALostTimerIsNamedDuringAHoldAndByABackup(t *testing.T) {
 		require.ErrorContains(t, o.Client().RecordBackup(t.Context(), info), "may be wrong")
 		require.Contains(t, fmt.Sprint(notices), "has refused writes to a table that is not active yet")
 		o.dismiss()
+		time.Sleep(time.Second)
 		require.Empty(t, o.upgrade(client.UpgradeShow).Blockers)
 	})
 }
@@ -238,9 +238,11 @@ func TestADismissalDoesNotCoverTheTimersOfAnotherBuild(t *testing.T) {
 func TestATimerBetweenTheCheckAndTheActivationIsNotLost(t *testing.T) {
 	withTimedShop(t, 3, func(t *testing.T, o *tableRollout) {
 		o.upgrade(client.UpgradeHold)
-		o.hashTimes = map[raft.ServerID]time.Duration{3: time.Second}
 		o.restartAll(withEarlyIndex, false)
 		require.NoError(t, o.Client().TransferLeadership(t.Context(), 1))
+		o.hashTimes[3] = time.Second
+		o.stop(3, false) // The activation needs a check after this start.
+		o.start(3, withEarlyIndex)
 		o.orderAfter(time.Second / 2) // It fires while server 3 hashes the state from before.
 		o.upgrade(client.UpgradeRelease)
 		time.Sleep(checkTime)
