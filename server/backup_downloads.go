@@ -151,6 +151,14 @@ func (s *Server) beginBackup(group raft.GroupID, history, paced bool, watch *bac
 	last := max(status.Applied, barrier.index) // the status may be older than what the state machine has executed
 	defer g.pinSnapshot()()
 	if history {
+		sealed := g.replica.AwaitSeal()
+		g.wake()
+		select {
+		case executed := <-sealed:
+			last = max(last, executed)
+		case <-g.replica.Ctx.Done():
+			return nil, ErrClosed
+		}
 		// With snapshots on demand, or after a forced replacement of the state, there may be no snapshot for the history to
 		// start from. In that case, continue below and take a new one.
 		b, err = s.beginHistoryBackup(g, last, began)

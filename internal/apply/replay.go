@@ -21,7 +21,8 @@ func Replay(from io.ReaderAt, until raft.Index, machine statemachine.StateMachin
 	return ReplayForRollback(from, until, machine, to, true)
 }
 
-// ReplayForRollback is like Replay. Unless acceptLoss is set, it fails if the machine drops data of the backup.
+// ReplayForRollback is like Replay. Unless acceptLoss is set, it fails if the machine drops data of the backup, or
+// differs from its last seal.
 func ReplayForRollback(
 	from io.ReaderAt, until raft.Index, machine statemachine.StateMachine, to io.Writer, acceptLoss bool,
 ) (info backup.Info, err error) {
@@ -47,13 +48,13 @@ func ReplayForRollback(
 	if info.Snapshot.Index == 0 {
 		a.guardReplay()
 	}
-	if err := a.executeBackupUntil(r, until); err != nil {
+	if err := a.executeBackupUntil(r, until, !acceptLoss); err != nil {
 		return info, err
 	}
 	if a.awaitsFirstVersion() {
 		return info, errNoStateYet(until)
 	}
-	if err := RefuseDroppedData(a.DroppedFromBackup()); err != nil && !acceptLoss {
+	if err := a.refuseLoss(); err != nil && !acceptLoss {
 		return info, fmt.Errorf("%w: %w", wire.ErrRollback, err)
 	}
 	name, version := Application(machine)
@@ -121,8 +122,15 @@ func (a *Applier) requireEmpty() error {
 }
 
 // executeBackupUntil restores a backup's state in a new Applier, and executes its entries. If the backup begins at the
-// empty state, the machine must be empty.
-func (a *Applier) executeBackupUntil(r *backup.Reader, until raft.Index) error {
+// empty state, the machine must be empty. With compares, it compares the last seal among those entries.
+func (a *Applier) executeBackupUntil(r *backup.Reader, until raft.Index, compares bool) (err error) {
+	var check raft.Index
+	if compares {
+		a.UseSeals(SealOptions{Build: otherBuild})
+		if check, err = a.lastSealedCheck(r.Info().Snapshot.Index, until); err != nil {
+			return err
+		}
+	}
 	if meta := r.Info().Snapshot; meta.Index == 0 {
 		a.initFromBootstrap(&raft.Birth{Membership: meta.Membership, Limits: meta.Limits})
 	} else if err := a.restoreStream(r, meta); err != nil {
@@ -139,11 +147,14 @@ func (a *Applier) executeBackupUntil(r *backup.Reader, until raft.Index) error {
 			return err
 		}
 		// Execute several blocks together, so that a durable machine does not need a transaction for each.
-		if pending += b.Size(); pending >= LogReadBytes {
+		if pending += b.Size(); pending >= LogReadBytes || a.index == check {
 			if err := a.flushBatch(); err != nil {
 				return err
 			}
 			pending = 0
+		}
+		if a.index == check {
+			a.Observe(true)
 		}
 	}
 	if err := a.flushBatch(); err != nil {
@@ -151,6 +162,24 @@ func (a *Applier) executeBackupUntil(r *backup.Reader, until raft.Index) error {
 	}
 	a.findEarlyWrites()
 	return nil
+}
+
+// otherBuild makes the replay of a backup follow the rules between builds, which never blame a correct release.
+const otherBuild = math.MaxUint64
+
+// lastSealedCheck returns the check of the last seal among a backup's entries in the range (from, until], or zero.
+func (a *Applier) lastSealedCheck(from, until raft.Index) (check raft.Index, _ error) {
+	for next := a.upload.history(from+1, until+1); from < until; {
+		b, err := next()
+		if err != nil {
+			return 0, err
+		}
+		if m, ok := MarkOf(b); ok && m.Seal != nil {
+			check = m.Seal.Hash.Index
+		}
+		from = b.Next() - 1
+	}
+	return check, nil
 }
 
 // writeState writes a snapshot stream without sessions.

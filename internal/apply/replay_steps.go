@@ -206,9 +206,9 @@ func (a *Applier) replayStoredBackup(r RollbackRequest, failure *error) (refused
 
 // replayAndReturn executes a backup, saves the result, and returns to the current state, whose snapshot is own.
 func (a *Applier) replayAndReturn(source io.ReaderAt, emptied *emptying, own raft.SnapshotMeta, r RollbackRequest) (refused, failure error) {
-	replayer, err := a.executeBackup(source, emptied)
+	replayer, err := a.executeBackup(source, emptied, !r.State.AcceptLoss)
 	if err == nil && !r.State.AcceptLoss {
-		refused = RefuseDroppedData(replayer.DroppedFromBackup())
+		refused = replayer.refuseLoss()
 	}
 	if err == nil && refused == nil {
 		refused = a.saveReplayResult(replayer, r.Limit)
@@ -258,7 +258,7 @@ func (a *Applier) scanBackup(file io.ReaderAt) (*wire.ReplayNeeds, error) {
 
 // executeBackup brings the machine to the state after a backup's last entry. A second Applier does that, with the
 // backup's own sessions, limits, rules and cluster time, so that each entry has its original effect.
-func (a *Applier) executeBackup(file io.ReaderAt, emptied *emptying) (*Applier, error) {
+func (a *Applier) executeBackup(file io.ReaderAt, emptied *emptying, compares bool) (*Applier, error) {
 	r, err := readBackupAt(file)
 	if err != nil {
 		return nil, err
@@ -276,7 +276,7 @@ func (a *Applier) executeBackup(file io.ReaderAt, emptied *emptying) (*Applier, 
 			replayer.guardReplay()
 		}
 	}
-	return replayer, replayer.executeBackupUntil(r, r.Info().Last)
+	return replayer, replayer.executeBackupUntil(r, r.Info().Last, compares)
 }
 
 // saveReplayResult writes the replayer's state to a file. After an error the state machine is still usable.

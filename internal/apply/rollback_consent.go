@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/oarlock/oarlock/internal/seal"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -33,8 +34,18 @@ func DescribeDroppedData(dropped map[string]uint64) string {
 	return strings.Join(losses, " and ")
 }
 
-// RefuseDroppedData returns an error if a result of DroppedFromBackup names a field.
-func RefuseDroppedData(dropped map[string]uint64) error {
+// refuseLoss returns an error if the state after a backup's entries is not the one that the backup's cluster had.
+func (a *Applier) refuseLoss() error {
+	if passed := a.Standing().Passed; passed != nil && passed.Verdict == seal.Different {
+		return fmt.Errorf("this program executes the backup's entries up to %d differently from the program that wrote them (build %016x): "+
+			"restore the backup to a new cluster with that program; to take this program's result, %s",
+			passed.Own.Index, passed.Seal.Hash.Build, consentAdvice)
+	}
+	return refuseDroppedData(a.DroppedFromBackup())
+}
+
+// refuseDroppedData returns an error if a result of DroppedFromBackup names a field.
+func refuseDroppedData(dropped map[string]uint64) error {
 	losses := DescribeDroppedData(dropped)
 	if losses == "" {
 		return nil
@@ -64,7 +75,7 @@ func (a *Applier) beginTrialCheck(wanted wire.RollbackState, own raft.SnapshotMe
 func (c *trialCheck) refusal(a *Applier) error {
 	if a.program.IsLayer() && !c.wanted.AcceptLoss {
 		found, err := a.inspectMachine()
-		return errors.Join(err, RefuseDroppedData(found.DroppedElements))
+		return errors.Join(err, refuseDroppedData(found.DroppedElements))
 	}
 	if !c.mayShowMerge {
 		return nil

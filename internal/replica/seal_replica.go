@@ -41,7 +41,7 @@ type seals struct {
 // A sealWait waits for the seal of a check at index or later.
 type sealWait struct {
 	index   raft.Index
-	beganAt time.Duration
+	beganAt time.Duration // raft.Never until the next turn, because the clock of an idle replica is old
 	isDone  func() bool
 	then    func() // also runs if no seal comes
 }
@@ -235,7 +235,18 @@ func (s *seals) await(index raft.Index, isDone func() bool, then func()) {
 		then()
 		return
 	}
-	s.waits, s.askAt = append(s.waits, sealWait{index: index, beganAt: s.r.now, isDone: isDone, then: then}), s.r.now
+	s.waits, s.askAt = append(s.waits, sealWait{index: index, beganAt: raft.Never, isDone: isDone, then: then}), s.r.now
+}
+
+// AwaitSeal asks for a seal of the executed entries, so that a restore can compare them. The channel yields the last executed entry
+// once that seal has come, or none will. The caller must wake the replica.
+func (v *View) AwaitSeal() <-chan raft.Index {
+	v.TurnMu.Lock()
+	defer v.TurnMu.Unlock()
+	s, executed := &v.core.seals, make(chan raft.Index, 1)
+	index := s.own.Changed
+	s.await(index, func() bool { return !s.enabled || !s.isInLog() || s.own.Sealed >= index }, func() { executed <- s.r.applied })
+	return executed
 }
 
 func (s *seals) isAwaited() bool { return len(s.waits) > 0 }
@@ -304,7 +315,7 @@ func (s *seals) pursueWaits(now time.Duration) {
 	var wanted raft.Index
 	var ended []sealWait
 	s.waits = slices.DeleteFunc(s.waits, func(w sealWait) bool {
-		if isDone := w.isDone(); isDone || isHopeless || now >= w.beganAt+r.checks.usualDuration() && !s.isWorkingFor(w) {
+		if isDone := w.isDone(); isDone || isHopeless || now-w.beganAt >= r.checks.usualDuration() && !s.isWorkingFor(w) {
 			s.isStuck, ended = s.isStuck || !isDone, append(ended, w)
 			return true
 		}
@@ -312,8 +323,8 @@ func (s *seals) pursueWaits(now time.Duration) {
 		return false
 	})
 	for i := range s.waits {
-		if s.isWorkingFor(s.waits[i]) {
-			s.waits[i].beganAt = now
+		if w := &s.waits[i]; w.beganAt == raft.Never || s.isWorkingFor(*w) {
+			w.beganAt = now
 		}
 	}
 	for _, w := range ended {
