@@ -243,7 +243,9 @@ func (f *sealFindings) noteEqual(p *apply.PassedSeal, isReplayed bool) {
 		f.setUnconfirmed(fmt.Sprintf("a new program has executed entries %d to %d, and neither a seal nor a server with the previous "+
 			"program has confirmed the result", p.Seal.Confirmed+1, last))
 	}
-	f.lastOld = 0
+	if f.lastOld <= right.Index { // The batch of an old seal may have executed later entries.
+		f.lastOld = 0
+	}
 	if !isReplayed || own.State != right.State || f.isDismissed(right.Index) {
 		return
 	}
