@@ -2,6 +2,7 @@ package server_test
 
 import (
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -11,9 +12,11 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
 
@@ -25,10 +28,18 @@ func (m *member) awaitReplay() server.CheckStatus {
 	return m.checks()
 }
 
-// No automatic check runs, so no seal covers the sales.
+// hasSealOf reports whether a program has sealed the state at an entry or a later one.
+func (m *member) hasSealOf(program tillProgram, entry raft.Index) bool {
+	return slices.ContainsFunc(m.marksInLog(), func(mark apply.Mark) bool {
+		return mark.Seal != nil && mark.Seal.Hash.Build == program.build() && mark.Seal.Hash.Index >= entry
+	})
+}
+
+// No routine check runs, so seals cover few sales.
 func TestRolloutComparesUnhashedEntriesWithThePreviousProgramOrNamesThem(t *testing.T) {
 	slowtest.Mark(t)
 	random := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
+	hasNamed := false
 	for round := range 8 {
 		inBubble(t, func(t *testing.T) {
 			c := startTills(t, 1+round%4, wire.LevelMax, longLog)
@@ -51,21 +62,25 @@ func TestRolloutComparesUnhashedEntriesWithThePreviousProgramOrNamesThem(t *test
 					require.NoError(t, m.server.TakeSnapshot(t.Context(), group))
 					require.Contains(t, m.awaitReplay().ReplayDiffers, "start the previous program again")
 				}
+				sale := c.leader().status().Next // or a later entry
 				c.sell(1)
 				synctest.Wait() // A sale needs only a majority. Unless this server has stored it too, it has nothing to replay.
 				c.restart(m, byKill, tillProgram{release: 2})
 				found := m.awaitReplay()
 				c.requireAllSales(m)
 				require.Empty(t, found.ReplayDiffers)
-				require.Equal(t, last, found.ReplayUnchecked != "", "round %d, step %d", round, i)
-				require.Equal(t, last, strings.Contains(m.noteText(), "a new program has executed entries"))
-				require.Equal(t, last, len(c.check(server.CheckNow).Unchecked) == 1)
+				isUnchecked := last && !m.hasSealOf(old, sale) // A mixed group may have sealed the sale before its answer.
+				hasNamed = hasNamed || isUnchecked && len(order) > 1
+				require.Equal(t, isUnchecked, found.ReplayUnchecked != "", "round %d, step %d", round, i)
+				require.Equal(t, isUnchecked, strings.Contains(m.noteText(), "a new program has executed entries"))
+				require.Equal(t, isUnchecked, len(c.check(server.CheckNow).Unchecked) == 1)
 				require.Empty(t, c.check(server.CheckDismiss).Unchecked)
 				require.Empty(t, m.noteText()+m.problems())
 				c.sell(1)
 			}
 		})
 	}
+	require.True(t, hasNamed)
 }
 
 func TestRolloutWithLastSnapshotsLeavesNothingUnchecked(t *testing.T) {
@@ -116,6 +131,7 @@ func TestRolloutWithCleanStopsUnderLoadLeavesNothingUnchecked(t *testing.T) {
 				}
 			}
 			// A clean stop must not excuse the entries of a later run.
+			c.check(server.CheckNow) // Until the trust has moved, the sale would be sealed at once.
 			c.sell(1)
 			time.Sleep(time.Second)
 			for _, m := range c.members {
@@ -127,7 +143,7 @@ func TestRolloutWithCleanStopsUnderLoadLeavesNothingUnchecked(t *testing.T) {
 			}
 			time.Sleep(time.Second)
 			for _, m := range c.members {
-				require.NotEmpty(t, m.awaitReplay().ReplayUnchecked)
+				require.NotEmpty(t, m.awaitReplay().ReplayUnchecked, "round %d", round)
 			}
 		})
 	}

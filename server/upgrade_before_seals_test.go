@@ -43,7 +43,10 @@ func (m *member) storeOldRecordIn(records persistentlog.Records, id raft.GroupID
 	var state tillState
 	require.NoError(t, json.Unmarshal(answer, &state))
 	status := m.statusOf(id)
-	hash := oldRecord{"index": status.Applied, "build": status.Checks.Build, "declared": true, "state": state.hash(), "plain": state.hash()}
+	hash := oldRecord{
+		"index": status.Applied, "build": status.Checks.Build, "declared": true, "state": state.hash(), "plain": state.hash(),
+		"fields": map[string]int{"sales": state.Sales},
+	}
 	record := oldRecord{"store": identity.Store, "build": status.Checks.Build, "hashes": []oldRecord{hash}}
 	maps.Copy(record, further)
 	encoded, err := wire.EncodeClientValue(record)
@@ -54,7 +57,7 @@ func (m *member) storeOldRecordIn(records persistentlog.Records, id raft.GroupID
 	return encoded
 }
 
-// oldReports makes the reports of the servers that run oldTill look like those of 0.11.0, which do not say how sure a replica is.
+// oldReports makes the reports of the servers that run an old till look like those of 0.11.0, which do not say how sure a replica is.
 type oldReports struct {
 	transport.Transport
 	t *testing.T
@@ -64,7 +67,7 @@ func (o oldReports) Send(messages []raft.Message) {
 	const topicCheck = 8
 	messages = slices.Clone(messages)
 	age := func(report *wire.CheckReport) {
-		if report.Build == oldTill.build() {
+		if report.Build == oldTill.build() || report.Build == faultyOldTill.build() {
 			report.Sure = 0
 		}
 	}
@@ -88,9 +91,10 @@ func (o oldReports) Send(messages []raft.Message) {
 }
 
 var (
-	oldTill     = tillProgram{isPlain: true, levelMax: levelBeforeSeals}
-	correctTill = tillProgram{isPlain: true}
-	faultyTill  = tillProgram{isPlain: true, surcharge: 1}
+	oldTill       = tillProgram{isPlain: true, levelMax: levelBeforeSeals}
+	faultyOldTill = tillProgram{isPlain: true, levelMax: levelBeforeSeals, surcharge: 1}
+	correctTill   = tillProgram{isPlain: true}
+	faultyTill    = tillProgram{isPlain: true, surcharge: 1}
 )
 
 // startOldTills starts a held cluster of oldTill, with some sales.
@@ -167,6 +171,22 @@ func TestPeersOfThisReleaseStopNobodyBeforeTheSeals(t *testing.T) {
 	})
 }
 
+func TestPeerOfTheLastReleaseThatChangesItsProgramStopsNobody(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := startOldTills(t, 3)
+		for _, m := range c.members[:2] {
+			c.replace(m, correctTill)
+		}
+		c.replace(c.members[2], faultyOldTill)
+		c.sell(1)
+		require.False(t, c.check(server.CheckNow).Agrees())
+		for _, m := range c.members[:2] {
+			require.Empty(t, m.checks().ReplayDiffers)
+			c.requireAllSales(m)
+		}
+	})
+}
+
 // oldFindings returns a stop and a doubt of each kind, as 0.11.0 stores them for the entries up to last.
 func oldFindings(last raft.Index, isProven bool) []oldRecord {
 	difference := oldRecord{"first": 1, "last": last, "build": 7, "previous_build": oldTill.build(), "proven": isProven}
@@ -216,12 +236,12 @@ func TestFindingOfTheLastReleaseLastsUntilAnEqualReplayOrADismissal(t *testing.T
 	}
 }
 
-// marksInLog returns the number of checks and seals in a server's log.
-func (m *member) marksInLog() int {
+// marksInLog returns the checks and seals in a server's log.
+func (m *member) marksInLog() []apply.Mark {
 	status := m.status()
 	marks, err := apply.LastMarks(m.log, group, status.First, status.Next, 0)
 	require.NoError(m.cluster.t, err)
-	return len(marks)
+	return marks
 }
 
 func TestHeldGroupWritesNeitherASealNorTheRecordOfTheLastRelease(t *testing.T) {
@@ -244,7 +264,7 @@ func TestHeldGroupWritesNeitherASealNorTheRecordOfTheLastRelease(t *testing.T) {
 		for _, m := range c.members {
 			require.Empty(t, m.problems())
 			require.EqualValues(t, 1, m.status().First)
-			require.Zero(t, m.marksInLog())
+			require.Empty(t, m.marksInLog())
 			record, err := m.files.ReadRecord(group, oldRecordName)
 			if records[m.id] == nil {
 				require.ErrorIs(t, err, persistentlog.ErrNoRecord)
@@ -256,6 +276,6 @@ func TestHeldGroupWritesNeitherASealNorTheRecordOfTheLastRelease(t *testing.T) {
 		c.mustUpgrade(server.UpgradeRelease)
 		c.sell(1)
 		c.check(server.CheckNow)
-		require.NotZero(t, c.leader().marksInLog())
+		require.NotEmpty(t, c.leader().marksInLog())
 	})
 }

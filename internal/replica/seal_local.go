@@ -17,6 +17,7 @@ type localSeals struct {
 	r       *Replica
 	stored  wire.CheckHash // the last hash that 0.11.0 has stored; zero once it is compared, or if the snapshot covers it
 	decided raft.Index     // the latest check that a peer of 0.11.0 has decided
+	peers   uint64         // the build of the first such peer; one with another build may run a faulty release itself
 }
 
 // oldRecordName is the name of the local record that holds an oldRecord.
@@ -150,15 +151,19 @@ func (l *localSeals) conclude(check *wire.CheckRequest, own *wire.CheckReport) {
 	healthy := slices.DeleteFunc(slices.Clone(check.Reports), func(p wire.CheckReport) bool {
 		return !p.Hashed || p.Abstains || p.Quarantined || p.Rejected != 0
 	})
-	old := slices.DeleteFunc(slices.Clone(healthy), func(p wire.CheckReport) bool { return p.Sure != 0 })
+	old := slices.DeleteFunc(slices.Clone(healthy), func(p wire.CheckReport) bool { return p.Sure != 0 || p.Build != cmp.Or(l.peers, p.Build) })
 	isEqual := func(p wire.CheckReport) bool { return seal.IsEqual(&p, &hash) }
 	right := wire.Seal{Hash: hash, Confirmed: check.Index}
+	differs := func(p wire.CheckReport) bool { return !isEqual(p) }
 	switch k := slices.IndexFunc(old, isEqual); {
 	case k >= 0:
-		right.Hash, l.decided = old[k].HashAt(check.Index), check.Index
+		right.Hash, l.decided, l.peers = old[k].HashAt(check.Index), check.Index, old[k].Build
 	case l.provesDifference(check, old):
 		right.Hash = old[0].HashAt(check.Index)
 	case r.findings.hasFinding() || !slices.ContainsFunc(healthy, isEqual):
+		return
+	case r.findings.writes.Exist() && !r.findings.isAccepted() && slices.ContainsFunc(healthy, differs):
+		r.findings.set(finding{Kind: findingDoubt, Build: own.Build, Index: check.Index, Text: errEarlyWriteUnproven.Error()})
 		return
 	default:
 		right.Confirmed = 0
