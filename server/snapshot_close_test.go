@@ -89,8 +89,8 @@ func TestCloseTakesTheSnapshotsThatFitAndWarnsOfTheOthers(t *testing.T) {
 				c.write(id, 1, 16)
 				st, _ := m.server.GroupStatus(id)
 				applied[id] = st.Commit
+				time.Sleep(time.Minute) // Otherwise the next group's sync waits for that of this group's seal, and seems slow.
 			}
-			time.Sleep(time.Minute)
 			m.stop()
 			complete := true
 			for id, index := range applied {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
@@ -101,6 +102,11 @@ func TestRemovalWaitsExactlyWhileAReplayHasLostRows(t *testing.T) {
 			c.sell(1 + random.IntN(3))
 			c.check(server.CheckNow)
 			time.Sleep(time.Second)
+			for _, m := range c.members {
+				if m.status().Upgrade.Level < wire.LevelSeals {
+					m.storeOldRecord(nil)
+				}
+			}
 
 			next := tillProgram{hasTables: true, dropsTips: true, slowness: time.Duration(random.IntN(2)) * time.Second}
 			killed := c.members[random.IntN(len(c.members)):]
