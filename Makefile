@@ -17,7 +17,7 @@
 ## make test-all run all tests; parts: test-race test-slow test-builds test-c test-python test-parity
 ##               not included: test-s3 test-wheel test-arm64 test-kubernetes test-systemd test-wine
 ## make long     test the whole product with RUNS (50) new seeds; SEED=n repeats one. Other tests:
-##    RUN=bugs sim shards torture random edits tables python python-bugs bindings soak fuzz race
+##    RUN=bugs sim shards torture random edits seals tables python python-bugs bindings soak fuzz race
 ## make sim      simulate RUNS (1000) clusters, starting at seed FROM (random)
 ## make torture  test each log with disk faults: RUNS (2000) histories, starting at FROM
 ## make mutants  check that tests find each planted bug; ONLY=pattern selects, FROM=n uses new seeds

@@ -51,7 +51,15 @@ round() {
 		check $(echo "$found" | sed 's|[^/]*=.*||; s|^|./|' | sort -u) -run "$tests" && (cd hashicorp && check ./...)
 		;;
 	tables) OARLOCK_SEED=$seed check ./test/tables -run 'PlainMaps|EqualHashes|FailingDisk|DamagedRows|MovedRows' -histories=100 ;;
-	edits) OARLOCK_SEED=$seed check ./test/edits -edits.series=6 -edits.rollouts=6 -edits.tables=200 -edits.banks=60 ;;
+	edits) OARLOCK_SEED=$seed check ./test/edits -edits.series=6 -edits.rollouts=6 -edits.releases=100 -edits.tables=200 -edits.banks=60 ;;
+	seals)
+		for bounds in "3 0 2 3 " "3 0 3 2 " "2 1 2 3 doubt,operator" "3 0 1 2 doubt,damage,operator"; do
+			# shellcheck disable=SC2086
+			set -- $bounds
+			check ./internal/seal -run Large -v -seal.full="$1" -seal.witnesses="$2" -seal.commands="$3" -seal.checks="$4" -seal.faults="$5" || exit 1
+		done
+		exit 0 # The search is complete, so another round would repeat it.
+		;;
 	python) releases "not a_known_bug" ;;
 	python-bugs) releases a_known_bug ;;
 	bindings)
@@ -61,7 +69,7 @@ round() {
 		;;
 	soak) OARLOCK_SEED=$seed check ./cmd/oarlock -run TestHistoryIsLinearizable -v -exec "sh '$PWD/scripts/alone.sh'" ;;
 	race) check -race ./... || exit 1 ;;
-	*) wrong "RUN must be world, bugs, sim, shards, torture, random, edits, tables, python, python-bugs, bindings, soak, fuzz or race: \"$RUN\"" ;;
+	*) wrong "RUN must be world, bugs, sim, shards, torture, random, edits, seals, tables, python, python-bugs, bindings, soak, fuzz or race: \"$RUN\"" ;;
 	esac
 }
 
@@ -74,7 +82,7 @@ positive() {
 
 [ -z "$SEED" ] || [ -z "$LONG" ] || wrong "SEED repeats one run: leave out LONG or SEED"
 [ -z "$SEED" ] || [ -z "$RUNS$FROM" ] || wrong "SEED repeats one run: leave out RUNS and FROM, or SEED"
-[ "$RUN" = world ] || [ -z "$RUNS$FROM" ] || wrong "RUN=$RUN runs until LONG is over: leave out RUNS and FROM"
+[ "$RUN" = world ] || [ "$RUN" = seals ] || [ -z "$RUNS$FROM" ] || wrong "RUN=$RUN runs until LONG is over: leave out RUNS and FROM"
 positive SEED "$SEED"
 positive RUNS "$RUNS"
 positive FROM "$FROM"
@@ -89,7 +97,7 @@ fi
 export GO LONG SEED
 
 case $RUN in
-bugs | fuzz | race) [ -z "$SEED" ] || wrong "RUN=$RUN has no seed: leave out SEED" ;;
+bugs | fuzz | race | seals) [ -z "$SEED" ] || wrong "RUN=$RUN has no seed: leave out SEED" ;;
 esac
 case $RUN in # These divide the time themselves.
 world) exec env OARLOCK_RUNS="$RUNS" SEED="${SEED:-$FROM}" sh scripts/world.sh ;;

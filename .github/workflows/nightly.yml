@@ -36,6 +36,7 @@ jobs:
       matrix:
         target:
           - long RUNS=500 LONG=2h
+          - long RUN=seals
           - mutants SAMPLE=10
     runs-on: ubuntu-24.04
     timeout-minutes: 180
