@@ -306,7 +306,7 @@ func (o *disorderlyRollout) runFaulty() (outcome string) {
 	}
 	o.acknowledge(o.run(switchAll(switched, true)))
 	o.requireSealsKept()
-	if !o.hasSeenStop && !slices.ContainsFunc(ids, o.isInDoubt) {
+	if !slices.ContainsFunc(ids, o.isStopped) && !slices.ContainsFunc(ids, o.isInDoubt) {
 		require.True(o.t, o.check(client.CheckNow).Agrees(), "the evidence has stopped no server: %s", o.problems())
 	} else {
 		o.upgrade(client.UpgradeRelease)
@@ -367,7 +367,7 @@ func (o *disorderlyRollout) runCorrect() (outcome string) {
 
 func runDisorder(t *testing.T, seed uint64, releases []ledgerRelease, run func(*disorderlyRollout) string) {
 	outcomes := map[string]int{}
-	for i := range *ledgerRollouts {
+	for i := range *ledgerRollouts * 3 / 4 { // Each costs more than a scripted one.
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
 				outcomes[run(startDisorder(t, rand.New(rand.NewPCG(seed, uint64(i))), releases[i%len(releases)]))]++

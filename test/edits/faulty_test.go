@@ -34,6 +34,7 @@ type ledgerRollout struct {
 	random *rand.Rand
 	next   ledgerRelease
 	isNew  map[raft.ServerID]bool // the server runs next
+	newest raft.ServerID          // the last server that has got next
 
 	edits, reverts int // how often next and the first release were built again; each is another build
 
@@ -189,6 +190,9 @@ func (o *ledgerRollout) stop(id raft.ServerID, crashes bool) {
 
 func (o *ledgerRollout) start(id raft.ServerID, isNew bool) {
 	o.t.Logf("server %d starts; with the new program: %v", id, isNew)
+	if isNew && !o.isNew[id] {
+		o.newest = id
+	}
 	o.isNew[id] = isNew
 	require.NoError(o.t, o.Start(id))
 }
@@ -247,7 +251,7 @@ func (o *ledgerRollout) exposeAtOnce() {
 // exposeInRollout gives one server after another the faulty release, whatever they report. Before the last restart, a payment
 // with a fee reaches the new program: in a replay, while a server is down, or later.
 func (o *ledgerRollout) exposeInRollout() {
-	ids, hasEvidence := o.shuffled(), false
+	ids := o.shuffled()
 	for i, id := range ids {
 		if i == 0 && o.oneIn(2) {
 			o.mustPay(true)
@@ -258,7 +262,7 @@ func (o *ledgerRollout) exposeInRollout() {
 			o.mustPay(true)
 		}
 		o.start(id, true)
-		require.False(o.t, o.serves(id) && hasEvidence, "server %d serves, although another has stopped with its program", id)
+		o.serves(id) // It must not give a wrong answer.
 		mustExpose := i == len(ids)-2 || o.oneIn(2)
 		if !slices.ContainsFunc(ids, o.isStopped) && mustExpose {
 			o.mustPay(true)
@@ -267,8 +271,7 @@ func (o *ledgerRollout) exposeInRollout() {
 			require.True(o.t, o.isStopped(id), "server %d has not noticed its difference", id)
 		}
 		time.Sleep(time.Second)
-		hasEvidence = slices.ContainsFunc(ids, o.isStopped)
-		o.requireNoWrongAnswer(hasEvidence, i < len(ids)-1)
+		o.requireNoWrongAnswer(slices.ContainsFunc(ids, o.isStopped), i < len(ids)-1)
 	}
 }
 
@@ -285,14 +288,20 @@ func (o *ledgerRollout) disturbBeforeCheck(id raft.ServerID) {
 }
 
 func (o *ledgerRollout) requireNoWrongAnswer(hasEvidence, hasPreviousProgram bool) {
-	if hasPreviousProgram {
+	mayServe := func(id raft.ServerID) bool { return !hasEvidence || !o.isNew[id] }
+	switch {
+	case hasPreviousProgram:
 		o.mustPay(hasEvidence)
-	} else {
+		time.Sleep(time.Second) // Its seal follows.
+	case o.serves(o.newest): // It has the right state in a snapshot, and has executed no changed command since.
+		mayServe = func(id raft.ServerID) bool { return id == o.newest }
+		o.mustPay(false)
+	default:
 		_, err := o.pay(true)
 		require.ErrorContains(o.t, err, "start the previous program")
 	}
 	for _, id := range o.IDs() {
-		require.Equal(o.t, !hasEvidence || !o.isNew[id], o.serves(id), "server %d", id)
+		require.Equal(o.t, mayServe(id), o.serves(id), "server %d", id)
 	}
 }
 

@@ -101,7 +101,9 @@ func withTimedShop(t *testing.T, servers int, test func(*testing.T, *tableRollou
 // orderAfter sets the timer of an order. The oracle expects that order, so compare only after the delay.
 func (o *tableRollout) orderAfter(delay time.Duration) {
 	o.send(delay.String())
-	o.acknowledged[o.lastID] = order
+	if o.acknowledged[o.lastID] != "" {
+		o.acknowledged[o.lastID] = order
+	}
 }
 
 func (o *tableRollout) dismiss() {
