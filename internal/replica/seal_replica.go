@@ -25,6 +25,8 @@ type seals struct {
 	hashed   apply.Observation // the last one that is done
 
 	storedEnd  raft.Index // the last entry of the log when the replica started
+	firstTerm  raft.Term  // the term in which it has first appended an entry
+	missedEnd  raft.Index // the last entry of an earlier term that has arrived since
 	isStarting bool       // the state is not compared yet with what was computed before this start
 	hasAsked   bool       // the wait for that comparison has begun
 	workedAt   time.Duration
@@ -84,6 +86,10 @@ func (s *seals) noteBlock(b raft.Block) {
 		s.marks = s.marks[:n-1]
 	}
 	s.barrier, s.storedEnd = min(s.barrier, b.First()-1), min(s.storedEnd, b.First()-1)
+	s.firstTerm, s.missedEnd = cmp.Or(s.firstTerm, s.r.node.Term()), min(s.missedEnd, b.First()-1)
+	if b.Term() < s.firstTerm { // The new leader may not have executed it yet, although a former one has answered it.
+		s.missedEnd = b.Next() - 1
+	}
 	if m, ok := apply.MarkOf(b); ok {
 		s.marks = append(s.marks, m)
 	}
@@ -164,7 +170,7 @@ func (s *seals) hash(purpose hashPurpose, then func(time.Duration, apply.Observa
 }
 
 // oldEnd returns the last entry that is older than this process.
-func (s *seals) oldEnd() raft.Index { return max(s.storedEnd, s.r.lag.catchUpTo) }
+func (s *seals) oldEnd() raft.Index { return max(s.storedEnd, s.missedEnd, s.r.lag.catchUpTo) }
 
 // hasCaughtUp reports whether the replay is over.
 func (s *seals) hasCaughtUp() bool {

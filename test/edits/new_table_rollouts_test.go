@@ -82,6 +82,23 @@ func TestADoubtOutlastsTheServersThatHaveReplayedTheCommand(t *testing.T) {
 	})
 }
 
+func TestAServerThatHasMissedTheCommandSharesTheDoubt(t *testing.T) {
+	withShop(t, 3, nil, func(t *testing.T, o *tableRollout) {
+		require.NoError(t, o.Client().TransferLeadership(t.Context(), 1))
+		o.stop(3, true)
+		o.send(order)
+		o.stop(1, true)
+		o.stop(2, true)
+		o.start(1, withEarlyIndex) // It needs server 3 to commit, so its first heartbeats do not cover the order.
+		o.start(3, withEarlyIndex)
+		time.Sleep(checkTime)
+		o.start(2, withEarlyIndex)
+		time.Sleep(checkTime)
+		require.False(t, o.isIndexActive(), "a server that knows nothing has sealed the loss")
+		o.goBack()
+	})
+}
+
 func TestASnapshotThatLacksRefusedCommandsIsReported(t *testing.T) {
 	withShop(t, 1, nil, func(t *testing.T, o *tableRollout) {
 		o.send(order)
