@@ -233,19 +233,21 @@ func TestALeaderThatHasSeenProofSendsNoAnswerWhileItWaitsForAVoter(t *testing.T)
 }
 
 func TestAServerThatStopsBeforeItsFirstCheckKeepsTheWayBack(t *testing.T) {
-	withLedger(t, 3, faultyLedgers[0], func(t *testing.T, o *ledgerRollout) {
+	withLedger(t, 3, faultyLedgers[2], func(t *testing.T, o *ledgerRollout) { // Its results are right, so no answer needs a seal.
 		o.mustPay(false)
-		time.Sleep(time.Second)
-		require.NoError(t, o.Client().TransferLeadership(o.limited(), 3))
-		o.restart(1, false, true)
+		o.transferTo(3)
+		o.rollOutTo(1)
 		time.Sleep(checkTime)
-		o.hashTime = 100 * time.Millisecond
-		o.restart(1, false, true)
 		o.mustPay(true)
 		require.NoError(t, o.Settle(t.Context()))
-		o.restart(1, false, false)
+		o.Isolate(1)
+		require.False(t, o.isStopped(1), "the seal was faster")
+		o.stop(1, false)
+		o.Heal()
+		o.start(1, false)
 		time.Sleep(checkTime)
-		require.False(t, o.finishGoingBack(), "going back needs no repair")
+		require.False(t, o.isStopped(1), "going back needs no repair")
+		require.True(t, o.check(client.CheckNow).Agrees())
 	})
 }
 
