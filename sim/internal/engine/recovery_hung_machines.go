@@ -131,6 +131,9 @@ func (w *world) checkEntryHungEverywhere(leader *replica, others []*host) {
 	}
 }
 
+// withheldTimeouts is how long a leader that is not sure waits for outcomes, and then for a seal (design/seals.md#permits).
+const withheldTimeouts = 2 + 5
+
 // checkHungFollowers makes the state machines of all followers hang, and then crashes the leader. One follower must
 // still become leader, because it has the log.
 func (w *world) checkHungFollowers(leader *replica, others []*host) {
@@ -140,7 +143,14 @@ func (w *world) checkHungFollowers(leader *replica, others []*host) {
 		h.hangApplyUntil(w.now + hangTimeouts*timeout)
 	}
 	call := w.probeGroup(0, CallAppend)
-	w.waitFor(reactionTimeouts*timeout, checkLeaderExecutes, func() string { return describeUnanswered([]*op{call}) })
+	missing := func() string { return describeUnanswered([]*op{call}) }
+	for end := w.now + withheldTimeouts*timeout; w.failure == nil && w.now < end && missing() != ""; {
+		w.runUntil(w.now + timeout)
+		if !w.withholdsAnswers() {
+			break
+		}
+	}
+	w.waitFor((reactionTimeouts-1)*timeout, checkLeaderExecutes, missing)
 	if w.failure != nil || leader != w.leaderOf(0) {
 		return
 	}
