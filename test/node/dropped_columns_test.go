@@ -100,6 +100,7 @@ func (c *parcelCluster) release(program func() oarlock.StateMachine, version uin
 	for _, m := range c.members {
 		c.run(m.ID)
 	}
+	c.dismissDueLoss()
 	for _, id := range c.Running() {
 		require.NoError(c.t, c.Nodes[id].WaitReady(c.ctx))
 	}
@@ -251,6 +252,7 @@ func TestRestoreNamesAColumnThatOnlyTheEntriesHaveUsed(t *testing.T) {
 	c := &parcelCluster{movingCluster: &movingCluster{listedCluster: newListedCluster(t, 1)}}
 	c.release(releaseInKilos.New, 1)
 	c.placeInsteadOfStore(c.addAndSave("history", 1))
+	c.isLossDue = true
 	c.release(releaseInGrams.New, 2)
 	require.Contains(t, c.reports(1), "restored without "+droppedColumn+", which its log entries may have used in group 1")
 }

@@ -291,6 +291,8 @@ type movingCluster struct {
 	*listedCluster
 	log   sharedLog
 	build uint64
+
+	isLossDue bool // the next start restores a backup, and loses some of its data
 }
 
 var (
@@ -312,6 +314,7 @@ func (c *movingCluster) deploy(program func() oarlock.StateMachine, version uint
 	for _, m := range c.members {
 		c.run(m.ID)
 	}
+	c.dismissDueLoss()
 	testcluster.Retry(c.t, "the activation", func() error {
 		status, err := c.Any().Upgrade(c.ctx, client.UpgradeShow)
 		if err == nil && (status.Version != version || status.SchemaItems != len(program().(modelMachine).Schema())) {
@@ -322,6 +325,27 @@ func (c *movingCluster) deploy(program func() oarlock.StateMachine, version uint
 	for _, id := range c.Running() {
 		require.NoError(c.t, c.Nodes[id].WaitReady(c.ctx))
 	}
+}
+
+// dismissDueLoss requires that the restored server serves nothing, and then accepts its state.
+func (c *movingCluster) dismissDueLoss() {
+	if !c.isLossDue {
+		return
+	}
+	c.isLossDue = false
+	testcluster.Wait(c.t, "the report of the loss", func() bool {
+		return strings.Contains(fmt.Sprint(c.Nodes[1].Status().Problems), "the restore has lost the data in")
+	})
+	server, err := client.New(client.Options{Servers: []string{c.Address(1)}})
+	require.NoError(c.t, err)
+	defer server.Close()
+	status, err := server.Status(c.ctx)
+	require.NoError(c.t, err)
+	require.True(c.t, status.Groups[0].Checks.Quarantined)
+	testcluster.Retry(c.t, "the dismissal", func() error {
+		_, err := server.Check(c.ctx, client.CheckDismiss)
+		return err
+	})
 }
 
 // records adds the record 9, and returns the number of all.
@@ -401,6 +425,7 @@ func TestRestoreAndReplayReportDroppedData(t *testing.T) {
 
 	const report = "state.Old, which had 10 elements in group 1,"
 	c.placeInsteadOfStore(before)
+	c.isLossDue = true
 	c.deploy(releaseThatDrops.New, 3)
 	require.Contains(t, c.reports(1), report)
 	require.Empty(t, c.Any().Status().Problems)
