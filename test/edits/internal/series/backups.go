@@ -34,11 +34,12 @@ func (o *rollout) backUp(next int) (restore func()) {
 	return func() {
 		o.t.Log("a new cluster starts from a backup of the previous release; with history:", options.History)
 		saved.activate(p)
-		o.restoreElsewhere(file.Bytes(), next, saved.clone())
+		// The history may contain an earlier rollback, with the data that was given up then.
+		mayLose := p.removes || options.History && o.hasAcceptedLoss
+		o.restoreElsewhere(file.Bytes(), next, saved.clone(), mayLose)
 		o.usedHistory = options.History
 		o.t.Log("the cluster rolls back to that backup")
-		// The history may contain an earlier rollback, with the data that was given up then.
-		consent := client.RollbackOptions{AcceptLoss: p.removes || options.History && o.hasAcceptedLoss}
+		consent := client.RollbackOptions{AcceptLoss: mayLose}
 		o.hasAcceptedLoss = o.hasAcceptedLoss || p.removes
 		_, err := o.cluster.Client().RollbackToEntry(o.ctx, bytes.NewReader(file.Bytes()), 0, consent)
 		require.NoError(o.t, err)
@@ -52,7 +53,7 @@ func (v *plain) clone() plain { return plain{v.active, maps.Clone(v.cells)} }
 
 // restoreElsewhere restores a backup into a new cluster of one server. That server must follow the plain value, also after
 // a restart.
-func (o *rollout) restoreElsewhere(file []byte, release int, want plain) {
+func (o *rollout) restoreElsewhere(file []byte, release int, want plain, mayLose bool) {
 	id := persistentlog.Identity{Cluster: raft.ClusterID{2}, Server: 1, Store: raft.StoreID{1}}
 	log := memlog.New(id)
 	snapshots, err := persistentlog.OpenFiles(o.t.TempDir(), persistentlog.FilesOptions{})
@@ -67,15 +68,23 @@ func (o *rollout) restoreElsewhere(file []byte, release int, want plain) {
 			Transport: memnet.New(1).Transport(transport.Local{Cluster: id.Cluster, Server: id.Server, Store: id.Store, Run: run + 1}),
 		})
 		require.NoError(o.t, err, "violation: the restored server does not start")
-		o.exerciseRestored(s, release, &want)
+		o.exerciseRestored(s, release, &want, run == 0 && mayLose)
 		log = log.CrashCopy(0)
 	}
 }
 
-// exerciseRestored compares a server with the plain value, makes a call, and closes the server without a snapshot.
-func (o *rollout) exerciseRestored(s *server.Server, release int, want *plain) {
+// exerciseRestored compares a server with the plain value, makes a call, and closes the server without a snapshot. If mayLose
+// is true, the backup may have a dropped field, so the server may first need an operator who accepts the loss of its data.
+func (o *rollout) exerciseRestored(s *server.Server, release int, want *plain, mayLose bool) {
 	defer func() { require.NoError(o.t, s.CloseNow()) }()
 	time.Sleep(pause)
+	if mayLose && s.Status().Groups[0].Checks.Quarantined {
+		_, err := s.Query(o.ctx, raft.DefaultGroup, nil)
+		require.ErrorContains(o.t, err, "the restore has lost the data in")
+		_, err = s.Check(o.ctx, raft.DefaultGroup, client.CheckDismiss)
+		require.NoError(o.t, err)
+		time.Sleep(pause)
+	}
 	upgrade := s.Status().Groups[0].Upgrade
 	require.Equal(o.t, upgrade.LevelMax, upgrade.Level, "violation: the level of the restored server")
 	got, err := s.Query(o.ctx, raft.DefaultGroup, nil)
