@@ -266,12 +266,12 @@ func (s *seals) turn(now time.Duration) {
 	if s.isStarting {
 		s.pursueStart(now)
 	}
-	s.writes.update(s)
 	s.reclaimTrust()
 	if s.isAwaited() {
 		s.pursueWaits(now)
 	}
 	isHolding := s.isStarting && (s.hasAsked || now < s.workedAt+r.checks.usualDuration())
+	s.writes.update(s, isHolding || !s.isStarting)
 	s.hasServed = s.hasServed || !isHolding
 	r.applier.HoldUnsure(r.inspection.isLayer && (isHolding || r.answers.holdsCallers()))
 	if wasHeld && r.applier.Hold() == nil {
@@ -386,7 +386,7 @@ func (s *seals) addStatus(st *GroupStatus) {
 }
 
 // earlyWriteHold makes callers wait for a seal after an early write, because the trusted build may have completed that command.
-// The applier begins the hold itself, before the next read.
+// The applier begins the hold itself, before the next read. A sure state is held too, because one executable may hold both programs.
 type earlyWriteHold struct {
 	compared       raft.Index // the early writes up to this entry hold nobody
 	isAwaited      bool
@@ -401,7 +401,8 @@ const (
 	suspensionIntervals = 4
 )
 
-func (h *earlyWriteHold) update(s *seals) {
+// update follows the early writes. mayHold is false while a start has waited too long for a leader.
+func (h *earlyWriteHold) update(s *seals, mayHold bool) {
 	r := s.r
 	if !r.applier.Program().HasTables {
 		return
@@ -409,11 +410,11 @@ func (h *earlyWriteHold) update(s *seals) {
 	last, isSuspended := r.findings.writes.Last, r.now < h.suspendedUntil
 	switch {
 	case last <= h.compared || h.isAwaited:
-	case last <= s.own.Sure || isSuspended:
+	case last <= s.own.Proven || isSuspended:
 		h.compared = last
-	case !s.isStarting: // That has its own hold, and a later entry may still activate the table.
+	case !s.isStarting: // A later entry of the replay may still activate the table.
 		h.isAwaited = true
-		s.await(last, func() bool { return s.own.Sure >= last }, func() {
+		s.await(last, func() bool { return s.own.Proven >= last }, func() {
 			h.compared, h.isAwaited, h.passes = last, false, h.passes+1
 			if pause := r.hashes.pause(hashForCheck); h.passes >= exactHoldsMax || pause > r.group.CheckInterval {
 				h.suspendedUntil = r.now + max(pause, suspensionIntervals*r.group.CheckInterval)
@@ -421,7 +422,7 @@ func (h *earlyWriteHold) update(s *seals) {
 		})
 	}
 	from := h.compared + 1
-	if r.now < h.suspendedUntil || s.isStarting {
+	if r.now < h.suspendedUntil || !mayHold {
 		from = 0
 	}
 	r.applier.HoldEarlyWrites(from)

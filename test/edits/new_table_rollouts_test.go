@@ -2,13 +2,17 @@ package edits
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server/servertest"
+	"github.com/oarlock/oarlock/statemachine"
 )
 
 // enlargeState makes the hashes of each server slow from its next start on.
@@ -129,4 +133,31 @@ func TestAMajorityThatLacksWritesDoesNotQuarantineTheRightState(t *testing.T) {
 		o.goBack()
 		require.NotContains(t, o.problems(), "not active yet")
 	})
+}
+
+func TestNoReadLacksACommandThatAnEarlyWriteHasEnded(t *testing.T) {
+	for seed := range uint64(*tableRollouts) {
+		bubble.Test(t, func(t *testing.T) {
+			o, nextBuild := newRollout(t, rand.New(rand.NewPCG(seed, 7))), 1+int(seed%2) // One executable may hold both programs.
+			o.Cluster = servertest.Start(t, servertest.Options{Seed: seed + 1, Machine: func(id raft.ServerID) statemachine.StateMachine {
+				if o.isNew[id] {
+					return buildOf(ledgerWithMovedTable("").new(), nextBuild, 0)
+				}
+				return buildOf(firstLedger.new(), 1, 0)
+			}})
+			time.Sleep(checkTime)
+			o.transferTo(2)
+			o.restart(1, o.oneIn(2), true)
+			time.Sleep(time.Duration(o.random.IntN(200)) * time.Millisecond)
+			for range 3 {
+				o.mustPay(true)
+				if got, err := o.read(1); err == nil {
+					o.requireRight(got, fmt.Sprint("a read with seed ", seed))
+				}
+			}
+			o.restart(1, o.oneIn(2), false)
+			time.Sleep(checkTime)
+			o.requireAllServe()
+		})
+	}
 }

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import uuid
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -152,6 +153,27 @@ def test_a_group_without_a_majority_for_one_state_rejects_commands() -> None:
             cluster.machine(server).state.cents = 99
         assert cluster.client().verify(TIMEOUT).agrees
         assert bank.deposit(100) == 198
+
+
+@oarlock.replicated(application="shop", unchecked=["order"])
+@dataclass
+class Shop:
+    orders: list[str] = field(default_factory=list)
+
+    @oarlock.command
+    def order(self) -> str:
+        self.orders.append(uuid.uuid4().hex)  # as a library would, whose source no search reads
+        return self.orders[-1]
+
+
+def test_a_random_id_in_a_result_fails_at_the_first_call() -> None:
+    config = oarlock.Config()
+    for key, value in STABLE_LEADER.items():
+        config[key] = value
+    with Cluster(lambda: oarlock.Replica(Shop), config=config) as cluster, oarlock.connect(Shop, cluster.client(), timeout=TIMEOUT) as shop:
+        assert cluster.client().verify(TIMEOUT).agrees
+        with pytest.raises(oarlock.Error, match=r"`order` was executed, but gave another result on another server"):
+            shop.order()
 
 
 @dataclass
