@@ -174,6 +174,9 @@ def test_a_random_id_in_a_result_fails_at_the_first_call() -> None:
         assert cluster.client().verify(TIMEOUT).agrees
         with pytest.raises(oarlock.Error, match=r"`order` was executed, but gave another result on another server"):
             shop.order()
+        for server in cluster.servers:  # The cluster compares its replicas when it closes.
+            cluster.machine(server).state.orders.clear()
+        cluster.client().verify(TIMEOUT, dismiss=True)
 
 
 @dataclass
