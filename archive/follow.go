@@ -11,6 +11,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/system/chans"
 	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -259,7 +260,7 @@ func (w *logWriter) flush(ctx context.Context) error {
 		first := w.load().through.IsZero()
 		w.change(func(state *shiftState) { state.stored, state.through = w.sealedName, p.reach })
 		if first { // The keeper needs state.through to decide whether a full backup is overdue.
-			signal(w.wakeKeeper)
+			chans.Notify(w.wakeKeeper)
 		}
 	}
 	if w.caughtUp || len(p.blocks) > 0 {

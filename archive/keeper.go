@@ -14,6 +14,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/system/chans"
 	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/system/osfile"
 	"github.com/oarlock/oarlock/raft"
@@ -209,12 +210,10 @@ func (k *keeper) takeFull(ctx context.Context, c *catalog) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	stream, to := io.Pipe()
-	received := make(chan struct{})
-	go func() {
-		defer close(received)
+	received := chans.Go(func() {
 		_, err := k.source.Backup(ctx, to, client.BackupOptions{})
 		to.CloseWithError(err)
-	}()
+	})
 	full, info, err := k.storeFull(ctx, stream, c.end())
 	stream.CloseWithError(errStopped)
 	if err != nil {

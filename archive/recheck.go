@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/chans"
 	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/system/osfile"
 )
@@ -64,7 +65,7 @@ func (k *keeper) reread(ctx context.Context, c *catalog) error {
 		switch {
 		case isUnavailable(err) && o.kind == kindFull: // The next round verifies it again, or replaces it.
 			k.change(func(state *shiftState) { state.base = object{} })
-			signal(k.wakeKeeper)
+			chans.Notify(k.wakeKeeper)
 		case isUnavailable(err):
 			k.bypass(o, err)
 		case !k.noteDamage(k.damaged, err) && osfile.IgnoreMissing(err) != nil:
@@ -92,7 +93,7 @@ func (s *shift) findGaps(ctx context.Context) error {
 		err := s.retry(ctx, "look for lost objects", func() error {
 			c, err := s.listForGaps(ctx)
 			if err == nil && s.noteRuns(c) {
-				signal(s.wakeKeeper)
+				chans.Notify(s.wakeKeeper)
 			}
 			s.change(func(state *shiftState) { state.unlisted = err != nil })
 			return err

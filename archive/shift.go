@@ -11,6 +11,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/system/chans"
 	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -66,17 +67,10 @@ func (s *shift) change(do func(*shiftState)) {
 	do(&s.state)
 }
 
-func signal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
-
 // requireFull asks for a full backup at or after an index.
 func (s *shift) requireFull(index raft.Index) {
 	s.change(func(state *shiftState) { state.fullDue = max(state.fullDue, index) })
-	signal(s.wakeKeeper)
+	chans.Notify(s.wakeKeeper)
 }
 
 // requireBase is like requireFull, but the last good backup does not advance until that full backup is stored.
@@ -103,7 +97,7 @@ func (s *shift) noteFull(full backup.Info) {
 		}
 		state.history = cmp.Or(state.history, full.History)
 	})
-	signal(s.fullBegun)
+	chans.Notify(s.fullBegun)
 }
 
 func positionOf(snapshot raft.SnapshotMeta) client.LogPosition {
@@ -219,7 +213,7 @@ func (s *shift) watch(ctx context.Context, seen tailSet) error {
 		}
 		if checks == aloneChecks && !s.isShard() && s.Retention != 0 {
 			s.change(func(state *shiftState) { state.alone = true })
-			signal(s.wakeKeeper)
+			chans.Notify(s.wakeKeeper)
 		}
 		// Repeat the report for a shard that has stopped. Its remaining replica may have been down, and a recovery asks it.
 		if state := s.load(); err == nil && (!state.through.Equal(reported) || s.isShard() && !reported.IsZero()) {
@@ -248,7 +242,7 @@ func (s *shift) reportProgress(ctx context.Context, objects *objectReader, state
 		}
 	}
 	if err != nil {
-		signal(s.wakeKeeper)
+		chans.Notify(s.wakeKeeper)
 		return false, err
 	}
 	return true, s.record(ctx, state.stored.last, state.through)

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/chans"
 	"github.com/oarlock/oarlock/server"
 )
 
@@ -63,13 +64,8 @@ func (g *taskGroup) stop(expired <-chan time.Time) bool {
 	g.mu.Lock()
 	g.cancel(server.ErrClosed)
 	g.mu.Unlock()
-	ended := make(chan struct{})
-	go func() {
-		g.running.Wait()
-		close(ended)
-	}()
 	select {
-	case <-ended:
+	case <-chans.Go(g.running.Wait):
 		return true
 	case <-expired:
 		return false

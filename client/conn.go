@@ -11,6 +11,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/clientcore"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/system/chans"
 	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/internal/wire"
 )
@@ -59,12 +60,7 @@ func (c *Client) hangUp(id clientcore.ConnID) {
 	}
 }
 
-func (k *conn) wakeWriter() {
-	select {
-	case k.wakeup <- struct{}{}:
-	default: // a wake-up is already pending
-	}
-}
+func (k *conn) wakeWriter() { chans.Notify(k.wakeup) }
 
 // flushAndClose gives the writer half of CloseTimeout to send its remaining output, and then closes the connection. The
 // caller holds mu.

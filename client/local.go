@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/clientcore"
+	"github.com/oarlock/oarlock/internal/system/chans"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -121,10 +122,7 @@ func (p *localPath) reportLater(a *attempt) {
 	first := len(p.answered) == 1
 	p.mu.Unlock()
 	if first {
-		select {
-		case p.wakeup <- struct{}{}:
-		default: // a wake-up is already pending
-		}
+		chans.Notify(p.wakeup)
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/oarlock/oarlock/internal/clientcore"
+	"github.com/oarlock/oarlock/internal/system/chans"
 	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/internal/wire"
 )
@@ -28,12 +29,7 @@ type waiter struct {
 // callerGone is a sentinel for waiter.answered. It means that no goroutine is waiting, so a late response goes to reportLoop.
 var callerGone = new(attempt)
 
-func (w *waiter) wake() {
-	select {
-	case w.wakeup <- struct{}{}:
-	default: // a wake-up is already pending
-	}
-}
+func (w *waiter) wake() { chans.Notify(w.wakeup) }
 
 func (c *Client) call(ctx context.Context, op Op, body []byte, consistency ...Consistency) ([]byte, error) {
 	result, _, err := c.callIndexed(ctx, op, body, consistency...)

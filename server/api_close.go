@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/replica"
+	"github.com/oarlock/oarlock/internal/system/chans"
 	"github.com/oarlock/oarlock/internal/text/logqueue"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -60,7 +61,7 @@ func (s *Server) close(closeParts, transfer bool) error {
 		}
 		s.closeErr = s.shutDown(c, closeParts)
 		if transfer && !c.timedOut {
-			c.waitFor(runAsync(func() { s.saveLineagesAfterStop(until) }), "a write of a local record has not returned")
+			c.waitFor(chans.Go(func() { s.saveLineagesAfterStop(until) }), "a write of a local record has not returned")
 		}
 	}
 	if s.unfinishedSteps = c.awaitUnfinished(); len(s.unfinishedSteps) > 0 {
@@ -110,13 +111,11 @@ func (c *shutdownWaiter) wait(done <-chan struct{}, why func() []error) bool {
 			c.timedOut = true
 		}
 	}
-	select {
-	case <-done:
+	if chans.IsClosed(done) {
 		return true
-	default:
-		c.unfinished = append(c.unfinished, shutdownStep{done, why})
-		return false
 	}
+	c.unfinished = append(c.unfinished, shutdownStep{done, why})
+	return false
 }
 
 func (c *shutdownWaiter) waitFor(done <-chan struct{}, what string, args ...any) bool {
@@ -134,12 +133,7 @@ func (c *shutdownWaiter) awaitUnfinished() []shutdownStep {
 				over = true
 			}
 		}
-		select {
-		case <-e.done:
-			return true
-		default:
-			return false
-		}
+		return chans.IsClosed(e.done)
 	})
 }
 
@@ -149,16 +143,6 @@ func stuckError(stuck []shutdownStep) error {
 		all = append(all, e.describe()...)
 	}
 	return errors.Join(all...)
-}
-
-// runAsync runs f on a new goroutine, and returns a channel that is closed when f has returned.
-func runAsync(f func()) <-chan struct{} {
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		f()
-	}()
-	return done
 }
 
 // shutDown stops all components and waits for them. It returns the error of a component that failed to close.
@@ -174,33 +158,33 @@ func (s *Server) shutDown(c *shutdownWaiter, closeParts bool) (failed error) {
 	for _, g := range groups {
 		c.waitFor(g.stopped, "group %d is still processing events", g.id)
 	}
-	c.waitFor(runAsync(s.clients.Close), "a client connection is still closing")
+	c.waitFor(chans.Go(s.clients.Close), "a client connection is still closing")
 	if closeParts {
 		var err error
-		if c.waitFor(runAsync(func() { err = s.options.Transport.Close() }), "the transport is still closing") && err != nil {
+		if c.waitFor(chans.Go(func() { err = s.options.Transport.Close() }), "the transport is still closing") && err != nil {
 			failed = fmt.Errorf("cannot close the transport: %w", err)
 		}
 	}
-	c.waitFor(runAsync(s.reservations.Wait), "a group is still being closed or erased")
+	c.waitFor(chans.Go(s.reservations.Wait), "a group is still being closed or erased")
 	s.writer.drain()
 	c.waitFor(s.writer.done, "a write to the Raft log has not returned")
-	c.waitFor(runAsync(s.feeds.awaitReads), "a feed is still reading the Raft log")
+	c.waitFor(chans.Go(s.feeds.awaitReads), "a feed is still reading the Raft log")
 	s.pool.close()
-	c.wait(runAsync(s.pool.done.Wait), func() []error { return describeRunningJobs(groups) })
+	c.wait(chans.Go(s.pool.done.Wait), func() []error { return describeRunningJobs(groups) })
 	for _, g := range groups {
-		c.waitFor(runAsync(g.replica.Applier.EndQueries), "the state machine of group %d is still running a query or a restore", g.id)
+		c.waitFor(chans.Go(g.replica.Applier.EndQueries), "the state machine of group %d is still running a query or a restore", g.id)
 		if !c.timedOut { // after a timeout, a job may still be using the rollback's files
-			c.waitFor(runAsync(g.replica.Applier.DiscardReplay), "group %d is still removing the files of a rollback", g.id)
+			c.waitFor(chans.Go(g.replica.Applier.DiscardReplay), "group %d is still removing the files of a rollback", g.id)
 		}
 	}
 	s.deadlines.close()
-	c.waitFor(runAsync(s.scheduler.close), "a worker is still processing events")
+	c.waitFor(chans.Go(s.scheduler.close), "a worker is still processing events")
 	s.chunks.close()
 	s.backups.Close()
 	s.feedSnapshots.Close()
 	s.hub.close()
 	c.waitFor(s.loggerDone, "a call to the logger has not returned")
-	c.waitFor(runAsync(func() { s.opening <- struct{}{}; <-s.opening }), "a group that is being opened is still blocked reading the Raft log")
+	c.waitFor(chans.Go(func() { s.opening <- struct{}{}; <-s.opening }), "a group that is being opened is still blocked reading the Raft log")
 	s.doneOnce.Do(func() { close(s.done) })
 	return failed
 }
@@ -257,7 +241,7 @@ func (s *Server) transferBeforeClose(c *shutdownWaiter) {
 	timer, stop := s.clock.NewTimer(successorTimeout + timeout)
 	defer stop()
 	select {
-	case <-runAsync(left.Wait):
+	case <-chans.Go(left.Wait):
 	case <-timer: // the remaining requests are completed when their replicas stop
 	case <-c.timeout:
 		c.timedOut = true
@@ -299,7 +283,7 @@ func (s *Server) snapshotBeforeClose(c *shutdownWaiter, until time.Duration) {
 			replayBytes[g.id] = g.replica.ReplayBytes()
 		}
 	}
-	if len(groups) == 0 || !c.waitFor(runAsync(measure), "a group is still processing events") {
+	if len(groups) == 0 || !c.waitFor(chans.Go(measure), "a group is still processing events") {
 		return
 	}
 	slices.SortStableFunc(groups, func(a, b *group) int { return cmp.Compare(replayBytes[b.id], replayBytes[a.id]) })

@@ -8,6 +8,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/internal/replica"
+	"github.com/oarlock/oarlock/internal/system/chans"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -139,7 +140,7 @@ func (s *Server) awaitJobs(ctx context.Context, g *group) error {
 		}
 	}
 	if g.released == nil {
-		g.released = runAsync(func() {
+		g.released = chans.Go(func() {
 			g.replica.Applier.EndQueries()
 			g.replica.Applier.DiscardReplay()
 		})

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/chans"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -46,10 +47,7 @@ func (a *deadlineTimer) setDeadline(g *group, at time.Duration) {
 	}
 	if at < a.wakeAt {
 		a.wakeAt = at
-		select {
-		case a.rescheduled <- struct{}{}:
-		default:
-		}
+		chans.Notify(a.rescheduled)
 	}
 }
 

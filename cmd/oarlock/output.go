@@ -7,6 +7,8 @@ import (
 	"os/signal"
 	"syscall"
 	"time"
+
+	"github.com/oarlock/oarlock/internal/system/chans"
 )
 
 // exitMessageWait is how long an exiting process waits for its last line to be written.
@@ -27,16 +29,9 @@ func survivePipeErrors() {
 // printWithin prints a line, and waits at most the given time for the write. A full pipe must block neither a server
 // nor the exit of the process.
 func printWithin(to io.Writer, wait time.Duration, line string) {
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		fmt.Fprintln(to, line)
-	}()
-	timer := time.NewTimer(wait)
-	defer timer.Stop()
 	select {
-	case <-done:
-	case <-timer.C:
+	case <-chans.Go(func() { fmt.Fprintln(to, line) }):
+	case <-time.After(wait):
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/internals"
 	"github.com/oarlock/oarlock/internal/node/health"
+	"github.com/oarlock/oarlock/internal/system/chans"
 	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -83,14 +84,7 @@ func (n *Node) awaitQueryRetry(ctx context.Context, run *serverRun, delay time.D
 	return nil
 }
 
-func (r *serverRun) hasCaughtUp() bool {
-	select {
-	case <-r.caughtUp:
-		return true
-	default:
-		return false
-	}
-}
+func (r *serverRun) hasCaughtUp() bool { return chans.IsClosed(r.caughtUp) }
 
 // awaitCatchUp waits until the server has caught up with the leader once. It uses a barrier, because the local commit
 // index is stale while the server waits for a snapshot. The barrier runs in the background, so that it completes even if

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/node/datadir"
+	"github.com/oarlock/oarlock/internal/system/chans"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -58,10 +59,7 @@ const missedGroupsProblem = "missed groups"
 func (s *Server) setMissedGroups(ids []raft.GroupID) error {
 	s.missed.mu.Lock()
 	defer s.missed.mu.Unlock()
-	select {
-	case s.missed.changed <- struct{}{}:
-	default:
-	}
+	chans.Notify(s.missed.changed)
 	return s.saveMissedGroups(ids)
 }
 

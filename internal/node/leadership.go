@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/internals"
+	"github.com/oarlock/oarlock/internal/system/chans"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -35,10 +36,7 @@ func (n *Node) signalChanges(ctx context.Context, run *serverRun, changes chan<-
 	poll := time.NewTicker(changePollInterval)
 	defer poll.Stop()
 	for events := subscription.Events(); ; {
-		select {
-		case changes <- struct{}{}:
-		default:
-		}
+		chans.Notify(changes)
 		select {
 		case _, open := <-events:
 			if !open {
@@ -80,12 +78,10 @@ func (n *Node) WaitLeading(ctx context.Context) (raft.Term, error) {
 			return term, nil
 		}
 	}
-	select {
-	case <-n.done:
+	if chans.IsClosed(n.done) {
 		return 0, n.stopErr
-	default:
-		return 0, context.Cause(ctx)
 	}
+	return 0, context.Cause(ctx)
 }
 
 // WaitDeposed returns nil once this node is not the leader of the given term, even if the reason is that the node has

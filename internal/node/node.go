@@ -16,6 +16,7 @@ import (
 	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/internal/internals"
 	"github.com/oarlock/oarlock/internal/node/health"
+	"github.com/oarlock/oarlock/internal/system/chans"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -388,10 +389,8 @@ func (n *Node) Done() <-chan struct{} { return n.done }
 // Err returns nil while all replicas are running or being repaired, server.ErrClosed after Close, and otherwise the
 // failure.
 func (n *Node) Err() error {
-	select {
-	case <-n.done:
+	if chans.IsClosed(n.done) {
 		return n.stopErr
-	default:
 	}
 	run := n.current.Load()
 	if err := run.Err(); !n.replacing(run) {

@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/chans"
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
@@ -12,8 +13,8 @@ import (
 // meanwhile: only the server's receipts can tell a slow write from one that is stuck. Closing the connection ends all writes.
 type streamWriter struct {
 	conn     net.Conn
-	written  chan struct{} // closed when the latest background write has ended; nil before the first
-	bytes    int64         // the size of all requests so far
+	written  <-chan struct{} // closed when the latest background write has ended; nil before the first
+	bytes    int64           // the size of all requests so far
 	receipts wire.ReceiptPace
 	err      atomic.Pointer[error] // why the writer has closed the connection
 }
@@ -34,14 +35,7 @@ func (w *streamWriter) sendReceipt() {
 	}
 }
 
-func (w *streamWriter) isIdle() bool {
-	select {
-	case <-w.written:
-		return true
-	default:
-		return w.written == nil
-	}
-}
+func (w *streamWriter) isIdle() bool { return w.written == nil || chans.IsClosed(w.written) }
 
 func (w *streamWriter) send(message []byte) {
 	if len(message) < ReceiptsFromBytes && w.isIdle() {
@@ -52,15 +46,13 @@ func (w *streamWriter) send(message []byte) {
 }
 
 func (w *streamWriter) sendInBackground(message []byte) {
-	previous, written := w.written, make(chan struct{})
-	w.written = written
-	go func() {
-		defer close(written)
+	previous := w.written
+	w.written = chans.Go(func() {
 		if previous != nil {
 			<-previous
 		}
 		w.write(message, time.Time{})
-	}()
+	})
 }
 
 func (w *streamWriter) write(message []byte, deadline time.Time) {

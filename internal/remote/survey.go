@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/chans"
 	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -104,12 +105,7 @@ type requests struct {
 	paging    atomic.Int32 // the number of pending servers that are sending their status in pages
 }
 
-func (r *requests) noteProgress() {
-	select {
-	case r.moved <- struct{}{}:
-	default: // a signal is already pending
-	}
-}
+func (r *requests) noteProgress() { chans.Notify(r.moved) }
 
 // start asks a server in the background, unless the survey has already asked it.
 func (s *Survey) start(ctx context.Context, r *requests, address string) {

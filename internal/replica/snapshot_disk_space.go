@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/system/chans"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -120,10 +121,7 @@ func (r *DiskSpace) RecordWrite(bytes int64) (err error) {
 	defer panics.Recover(func() string { return "check the log's disk space" }, &err)
 	r.writtenBytes.Add(bytes)
 	if r.bytesUntilCheck.Add(-bytes) < 0 {
-		select {
-		case r.checkNow <- struct{}{}:
-		default:
-		}
+		chans.Notify(r.checkNow)
 	}
 	return r.storage.Spend(bytes)
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/appname"
 	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/system/chans"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -135,14 +136,12 @@ var EmptyChain = raft.ChainNext(0, 1, raft.KindNoOp, 0, nil)
 func (w *Writer) WriteCopy(ctx context.Context, log persistentlog.PersistentLog, from raft.GroupID) error {
 	stream, into := io.Pipe()
 	defer context.AfterFunc(ctx, func() { stream.CloseWithError(context.Cause(ctx)) })()
-	salvaged := make(chan struct{})
-	go func() {
-		defer close(salvaged)
+	salvaged := chans.Go(func() {
 		var err error
 		defer func() { into.CloseWithError(err) }()
 		defer panics.Recover(func() string { return "read the retired group" }, &err)
 		_, err = Salvage(log, w.snapshots, from, into)
-	}()
+	})
 	source, err := backup.NewReader(stream)
 	if err == nil {
 		err = w.restore(source)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/store/storedir"
 	"github.com/oarlock/oarlock/internal/store/storefile"
+	"github.com/oarlock/oarlock/internal/system/chans"
 )
 
 const (
@@ -75,10 +76,8 @@ func (s *walPreparer) prepareInBackground() {
 				continue
 			}
 			if err := s.prepareFile(size); err != nil {
-				select {
-				case <-s.stop:
+				if chans.IsClosed(s.stop) {
 					return // The log was closed in the meantime.
-				default:
 				}
 				// The store can continue without prepared files, only with slower syncs. In particular, a full disk
 				// must not stop the store here.
@@ -137,12 +136,7 @@ func (s *walPreparer) takeFile(name string) (file vfs.File, ok bool) {
 	return file, err == nil
 }
 
-func (s *walPreparer) requestFile() {
-	select {
-	case s.requests <- struct{}{}:
-	default:
-	}
-}
+func (s *walPreparer) requestFile() { chans.Notify(s.requests) }
 
 // growNextSize doubles the size of the next prepared file, up to bytesMax, because Pebble doubles its memtable with each
 // write-ahead log file. It is called before a new file is started. written is the number of bytes in the previous file.

@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/oarlock/oarlock/internal/store/storedir"
+	"github.com/oarlock/oarlock/internal/system/chans"
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
@@ -222,21 +223,13 @@ func (s *sparePool) recycle(seg *segment) error {
 		return nil
 	}
 	s.surplus = append(s.surplus, path)
-	select {
-	case s.removals <- struct{}{}:
-	default:
-	}
+	chans.Notify(s.removals)
 	return nil
 }
 
 // requestSpare asks the background goroutine to prepare a file if too few are ready. The log calls it only once the newest
 // segment is partly full: an idle store needs no spare, and preparing one at startup would slow down the store's other disk I/O.
-func (s *sparePool) requestSpare() {
-	select {
-	case s.requests <- struct{}{}:
-	default:
-	}
-}
+func (s *sparePool) requestSpare() { chans.Notify(s.requests) }
 
 // assignFile gives a new segment its file and opens it. It uses a spare file if one is ready, and otherwise creates an
 // empty file. When assignFile returns, the file's name is durable but the file has no valid header, so recovery after a

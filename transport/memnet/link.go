@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/chans"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -106,10 +107,7 @@ func (l *link) send(m raft.Message, size int) {
 		go l.run()
 		return
 	}
-	select {
-	case l.wake <- struct{}{}:
-	default:
-	}
+	chans.Notify(l.wake)
 }
 
 func (l *link) scheduleArrival(m raft.Message, size int, delay time.Duration, passed bool, behind time.Duration) {

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/oarlock/oarlock/internal/system/chans"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -52,17 +53,13 @@ func (n *Network) Dial(ctx context.Context, id raft.ServerID) (net.Conn, error) 
 		return nil, fmt.Errorf("memnet: connection refused: server %d is not listening", id)
 	}
 	client, server := newConns(address("memnet:client"), address(Address(id)))
-	select {
-	case <-l.done:
+	if chans.IsClosed(l.done) {
 		return nil, fmt.Errorf("memnet: connection refused: server %d is not listening", id)
-	default:
 	}
 	select {
 	case l.backlog <- server:
-		select {
-		case <-l.done: // Close may have drained the backlog just before this connection was added.
+		if chans.IsClosed(l.done) { // Close may have drained the backlog just before this connection was added.
 			server.Close() //nolint:errcheck // Close never fails
-		default:
 		}
 		return client, nil
 	case <-l.done:
@@ -99,10 +96,8 @@ func (*Endpoint) CheckAddress(address string) error {
 
 // Accept implements net.Listener.
 func (l *listener) Accept() (net.Conn, error) {
-	select {
-	case <-l.done:
+	if chans.IsClosed(l.done) {
 		return nil, net.ErrClosed
-	default:
 	}
 	select {
 	case c := <-l.backlog:

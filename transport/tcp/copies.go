@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/chans"
 	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -46,9 +47,7 @@ type peerRun struct {
 }
 
 func (r *peerRun) release() {
-	select {
-	case <-r.released:
-	default:
+	if !chans.IsClosed(r.released) {
 		close(r.released)
 	}
 }

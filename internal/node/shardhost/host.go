@@ -18,6 +18,7 @@ import (
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/internals"
 	"github.com/oarlock/oarlock/internal/placement"
+	"github.com/oarlock/oarlock/internal/system/chans"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -124,12 +125,7 @@ func (h *Host) touch(id raft.GroupID) {
 	h.wakeUp()
 }
 
-func (h *Host) wakeUp() {
-	select {
-	case h.wake <- struct{}{}:
-	default: // a wake-up is already pending
-	}
-}
+func (h *Host) wakeUp() { chans.Notify(h.wake) }
 
 // Replica implements placement.Server.
 func (h *Host) Replica(id raft.GroupID) wire.PlacedReplica {
@@ -221,13 +217,8 @@ func (h *Host) Stop() { h.stop() }
 // error matches server.ErrStuck, Close may be called again.
 func (h *Host) Close(timeout time.Duration) error {
 	h.stop()
-	ended := make(chan struct{})
-	go func() {
-		h.running.Wait()
-		close(ended)
-	}()
 	select {
-	case <-ended:
+	case <-chans.Go(h.running.Wait):
 	case <-time.After(timeout):
 		return fmt.Errorf("%w: a call to Kind.New or Kind.Drop has not returned", server.ErrStuck)
 	}

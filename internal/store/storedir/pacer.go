@@ -5,6 +5,8 @@ import (
 	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/oarlock/oarlock/internal/system/chans"
 )
 
 // Pacer throttles the zero-filling of a spare file to the rate at which the log is written. Writing 64 MiB of zeros in
@@ -27,10 +29,7 @@ func (p *Pacer) RecordWrite(bytes int64) {
 	if p == nil || p.writtenBytes.Add(bytes) < p.awaitedBytes.Load() {
 		return
 	}
-	select {
-	case p.reached <- struct{}{}:
-	default:
-	}
+	chans.Notify(p.reached)
 }
 
 // Prepare creates a zero-filled spare file, which is an optimization only. Writing is paced to finish by the time the log
@@ -58,10 +57,8 @@ func (p *Pacer) waitForWrites(mark int64, stop <-chan struct{}) error {
 		case <-p.reached:
 		}
 	}
-	select {
-	case <-stop:
+	if chans.IsClosed(stop) {
 		return ErrStopped
-	default:
-		return nil
 	}
+	return nil
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/oarlock/oarlock/internal/store/storefile"
+	"github.com/oarlock/oarlock/internal/system/chans"
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
@@ -192,10 +193,7 @@ func (r *Reserve) recordDiskFull(fence *Fence, path string, err error) {
 		fence.logger.Warn(fence.name+": disk full: the log uses its reserve", "path", path, "error", err)
 	}
 	r.nextCheckNanos.Store(0)
-	select {
-	case r.alarm <- struct{}{}:
-	default:
-	}
+	chans.Notify(r.alarm)
 }
 
 // releasePiece deletes one piece of the reserve to make space for a log write. It returns false if no piece is left.

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/system/chans"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
@@ -119,10 +120,7 @@ func (l *Load) write(ctx context.Context, c *client.Client) {
 	case ctx.Err() == nil:
 		l.fail(err)
 	}
-	select {
-	case l.progressed <- struct{}{}:
-	default:
-	}
+	chans.Notify(l.progressed)
 }
 
 func (l *Load) fail(err error) {
