@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -48,14 +49,7 @@ func (s *Server) watchSettings() {
 		<-s.Done()
 		cancel()
 	}()
-	ticker := time.NewTicker(settingsInterval)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
-			return
-		}
+	for range clock.Ticks(ctx.Done(), settingsInterval) {
 		g := s.group(raft.DefaultGroup)
 		if g == nil {
 			continue

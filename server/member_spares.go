@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/spares"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -45,16 +46,10 @@ func (s *Server) startSpares() {
 // watchVoters replaces dead voters until the server stops. It is not a part of the replica, which would have to wake every
 // quiet group.
 func (s *Server) watchVoters() {
-	ticker := time.NewTicker(min(max(s.options.ReplaceAfter/sparesChecks, sparesIntervalMin), sparesIntervalMax))
-	defer ticker.Stop()
+	interval := min(max(s.options.ReplaceAfter/sparesChecks, sparesIntervalMin), sparesIntervalMax)
 	var watches map[raft.GroupID]voterWatch
-	for {
-		select {
-		case <-ticker.C:
-			watches = s.checkVoters(watches)
-		case <-s.Done():
-			return
-		}
+	for range clock.Ticks(s.Done(), interval) {
+		watches = s.checkVoters(watches)
 	}
 }
 

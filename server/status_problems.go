@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/text/logqueue"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -119,15 +120,8 @@ const statusWatchInterval = time.Second
 // watchStatus notices what no event reports, until the server stops: since when a link is broken, and that a detected
 // problem has ended.
 func (s *Server) watchStatus() {
-	ticker := time.NewTicker(statusWatchInterval)
-	defer ticker.Stop()
 	var before []detectedProblem
-	for {
-		select {
-		case <-ticker.C:
-		case <-s.Done():
-			return
-		}
+	for range clock.Ticks(s.Done(), statusWatchInterval) {
 		s.brokenLinks()
 		now := s.detectProblems()
 		for _, old := range before {

@@ -7,8 +7,8 @@ import (
 	"io"
 	"net"
 	"sync"
-	"time"
 
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
@@ -68,18 +68,11 @@ func (s *inboundConn) serve() error {
 }
 
 func (s *inboundConn) keepaliveLoop(ctx context.Context) {
-	ticker := time.NewTicker(s.transport.options.KeepaliveInterval)
-	defer ticker.Stop()
 	frame := wire.AppendKeepalive(nil)
-	for {
-		select {
-		case <-ctx.Done():
+	for range clock.Ticks(ctx.Done(), s.transport.options.KeepaliveInterval) {
+		if err := s.send(frame); err != nil {
+			s.conn.Close() //nolint:errcheck // the reader reports the error
 			return
-		case <-ticker.C:
-			if err := s.send(frame); err != nil {
-				s.conn.Close() //nolint:errcheck // the reader reports the error
-				return
-			}
 		}
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/system/errno"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -71,18 +72,11 @@ type peerObservation struct {
 
 // problemLoop checks the peers for persistent network problems until the transport closes.
 func (t *Transport) problemLoop() {
-	ticker := time.NewTicker(t.options.KeepaliveInterval)
-	defer ticker.Stop()
 	known := make(map[*peer]*peerHistory)
 	refusals := make(map[raft.ServerID]string)
-	for {
-		select {
-		case <-t.ctx.Done():
-			return
-		case now := <-ticker.C:
-			t.checkPeers(known, now)
-			t.reportReleaseRefusals(refusals, now)
-		}
+	for now := range clock.Ticks(t.ctx.Done(), t.options.KeepaliveInterval) {
+		t.checkPeers(known, now)
+		t.reportReleaseRefusals(refusals, now)
 	}
 }
 

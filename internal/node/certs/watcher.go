@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/text/units"
 )
 
@@ -57,15 +58,9 @@ func LogProblems(files *Files, logger *slog.Logger, stop <-chan struct{}) {
 
 // Run checks the files periodically until stop is closed.
 func (w *Watcher) Run(stop <-chan struct{}) {
-	ticker := time.NewTicker(checkInterval)
-	defer ticker.Stop()
-	for {
+	w.Check()
+	for range clock.Ticks(stop, checkInterval) {
 		w.Check()
-		select {
-		case <-ticker.C:
-		case <-stop:
-			return
-		}
 	}
 }
 

@@ -1,8 +1,9 @@
-// Package clock has a sleep that a context can end.
+// Package clock has a sleep and a periodic loop that the caller can end.
 package clock
 
 import (
 	"context"
+	"iter"
 	"time"
 )
 
@@ -15,4 +16,22 @@ func Sleep(ctx context.Context, d time.Duration) bool {
 	case <-ctx.Done():
 	}
 	return ctx.Err() == nil
+}
+
+// Ticks yields the time at each interval, until stop is closed. Like a time.Ticker, it drops ticks if the loop is slow.
+func Ticks(stop <-chan struct{}, interval time.Duration) iter.Seq[time.Time] {
+	return func(yield func(time.Time) bool) {
+		ticker := time.NewTicker(interval)
+		defer ticker.Stop()
+		for {
+			select {
+			case now := <-ticker.C:
+				if !yield(now) {
+					return
+				}
+			case <-stop:
+				return
+			}
+		}
+	}
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -152,23 +153,17 @@ func (p *pauseTracker) measureTimerStalls(end <-chan struct{}) {
 }
 
 func (p *pauseTracker) measureSyncStalls(f *os.File, end <-chan struct{}) error {
-	t := time.NewTicker(syncTick)
-	defer t.Stop()
-	for {
-		select {
-		case <-end:
-			return nil
-		case <-t.C:
-			began := time.Now()
-			if _, err := f.WriteAt([]byte("a few bytes"), 0); err != nil {
-				return err
-			}
-			if err := f.Sync(); err != nil {
-				return err
-			}
-			p.recordStall(time.Since(began))
+	for range clock.Ticks(end, syncTick) {
+		began := time.Now()
+		if _, err := f.WriteAt([]byte("a few bytes"), 0); err != nil {
+			return err
 		}
+		if err := f.Sync(); err != nil {
+			return err
+		}
+		p.recordStall(time.Since(began))
 	}
+	return nil
 }
 
 // printPauses prints each step's longest pause, compares it with the target, and mentions the machine's stalls.

@@ -17,6 +17,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/keyspace"
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
@@ -168,12 +169,7 @@ type renewal struct {
 // keepRenewing renews the lock periodically until ctx is done, and reports each outcome. A renewal that fails may be
 // repeated, because it is idempotent.
 func (l *lock) keepRenewing(ctx context.Context, next time.Time, report func(renewal)) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(time.Until(next)):
-		}
+	for clock.Sleep(ctx, time.Until(next)) {
 		attempt, cancel := context.WithTimeout(ctx, l.TTL/100*renewAt)
 		sent, err := l.set(attempt, l.holder)
 		cancel()
