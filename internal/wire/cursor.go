@@ -1,7 +1,6 @@
 package wire
 
 import (
-	"encoding/binary"
 	"fmt"
 	"math"
 )
@@ -59,70 +58,66 @@ func (c *cursor) uint() uint64 {
 }
 
 func (c *cursor) uintLong() uint64 {
-	tag := c.take(1)
-	if tag == nil {
-		return 0
-	}
-	var v, least uint64
-	switch tag[0] {
+	switch c.tag() {
 	case 0xcc:
-		if p := c.take(1); p != nil {
-			v, least = uint64(p[0]), 1<<7
-		}
+		return c.number(1, 1<<7)
 	case 0xcd:
-		if p := c.take(2); p != nil {
-			v, least = uint64(binary.BigEndian.Uint16(p)), 1<<8
-		}
+		return c.number(2, 1<<8)
 	case 0xce:
-		if p := c.take(4); p != nil {
-			v, least = uint64(binary.BigEndian.Uint32(p)), 1<<16
-		}
+		return c.number(4, 1<<16)
 	case 0xcf:
-		if p := c.take(8); p != nil {
-			v, least = binary.BigEndian.Uint64(p), 1<<32
-		}
-	default:
-		c.fail("not an unsigned integer")
-		return 0
+		return c.number(8, 1<<32)
+	}
+	c.fail("not an unsigned integer")
+	return 0
+}
+
+// tag reads the first byte of a value. After a failure it returns 0.
+func (c *cursor) tag() byte {
+	if p := c.take(1); p != nil {
+		return p[0]
+	}
+	return 0
+}
+
+// number reads the integer or length of size bytes that follows a tag. A value below least has a shorter form.
+func (c *cursor) number(size int, least uint64) (v uint64) {
+	for _, b := range c.take(size) {
+		v = v<<8 | uint64(b)
 	}
 	if v < least {
-		c.fail("integer is not in its shortest form")
+		c.fail("an integer or a length is not in its shortest form")
 		return 0
 	}
 	return v
 }
 
-// uint32 reads an unsigned integer of at most 32 bits.
-func (c *cursor) uint32() uint32 {
+// uintUpTo reads an unsigned integer that must not exceed the given maximum.
+func (c *cursor) uintUpTo(most uint64) uint64 {
 	v := c.uint()
-	if v > math.MaxUint32 {
+	if v > most {
 		c.fail("integer is too large")
 		return 0
 	}
-	return uint32(v)
+	return v
 }
 
+// byte reads an unsigned integer of at most 8 bits.
+func (c *cursor) byte() byte { return byte(c.uintUpTo(math.MaxUint8)) }
+
+// uint32 reads an unsigned integer of at most 32 bits.
+func (c *cursor) uint32() uint32 { return uint32(c.uintUpTo(math.MaxUint32)) }
+
 // nonNegativeInt64 reads an unsigned integer that fits into an int64.
-func (c *cursor) nonNegativeInt64() int64 {
-	v := c.uint()
-	if v > math.MaxInt64 {
-		c.fail("integer is too large")
-		return 0
-	}
-	return int64(v)
-}
+func (c *cursor) nonNegativeInt64() int64 { return int64(c.uintUpTo(math.MaxInt64)) }
 
 // bool reads a boolean.
 func (c *cursor) bool() bool {
-	tag := c.take(1)
-	if tag == nil {
-		return false
-	}
-	if tag[0] != 0xc2 && tag[0] != 0xc3 {
+	tag := c.tag()
+	if tag != 0xc2 && tag != 0xc3 {
 		c.fail("not a boolean")
-		return false
 	}
-	return tag[0] == 0xc3
+	return tag == 0xc3
 }
 
 // array reads the header of an array that must have exactly n elements.
@@ -135,30 +130,18 @@ func (c *cursor) array(n int) {
 // arrayUpTo reads the header of an array and returns its length, which must not exceed the given maximum. Each element
 // takes at least one byte, so a length above the remaining input is rejected before the caller allocates for it.
 func (c *cursor) arrayUpTo(most int) int {
-	tag := c.take(1)
-	if tag == nil {
-		return 0
-	}
-	var n, least uint64
-	switch {
-	case tag[0]&0xf0 == 0x90:
-		n = uint64(tag[0] & 0x0f)
-	case tag[0] == 0xdc:
-		if p := c.take(2); p != nil {
-			n, least = uint64(binary.BigEndian.Uint16(p)), 1<<4
-		}
-	case tag[0] == 0xdd:
-		if p := c.take(4); p != nil {
-			n, least = uint64(binary.BigEndian.Uint32(p)), 1<<16
-		}
+	var n uint64
+	switch tag := c.tag(); {
+	case tag&0xf0 == 0x90:
+		n = uint64(tag & 0x0f)
+	case tag == 0xdc:
+		n = c.number(2, 1<<4)
+	case tag == 0xdd:
+		n = c.number(4, 1<<16)
 	default:
 		c.fail("not an array")
-		return 0
 	}
 	switch {
-	case n < least:
-		c.fail("array length is not in its shortest form")
-		return 0
 	case n > uint64(most):
 		c.fail("array is too long")
 		return 0
@@ -181,29 +164,16 @@ func (c *cursor) id16() (id [16]byte) {
 
 // str reads a string whose length must not exceed the given maximum, and returns a copy.
 func (c *cursor) str(most int) string {
-	tag := c.take(1)
-	if tag == nil {
-		return ""
-	}
-	var n, least int
-	switch {
-	case tag[0]&0xe0 == 0xa0:
-		n = int(tag[0] & 0x1f)
-	case tag[0] == 0xd9:
-		if p := c.take(1); p != nil {
-			n, least = int(p[0]), 1<<5
-		}
-	case tag[0] == 0xda:
-		if p := c.take(2); p != nil {
-			n, least = int(binary.BigEndian.Uint16(p)), 1<<8
-		}
+	var n int
+	switch tag := c.tag(); {
+	case tag&0xe0 == 0xa0:
+		n = int(tag & 0x1f)
+	case tag == 0xd9:
+		n = int(c.number(1, 1<<5))
+	case tag == 0xda:
+		n = int(c.number(2, 1<<8))
 	default:
 		c.fail("value is not a string, or is too long")
-		return ""
-	}
-	if n < least {
-		c.fail("string length is not in its shortest form")
-		return ""
 	}
 	if n > most {
 		c.fail("string is too long")

@@ -130,35 +130,18 @@ func appendBin(dst, b []byte) []byte {
 
 // bin reads a bin value in its shortest form without copying it.
 func (c *cursor) bin() []byte {
-	tag := c.take(1)
-	if tag == nil {
-		return nil
-	}
-	var n, least uint64
-	switch tag[0] {
+	var n uint64
+	switch c.tag() {
 	case 0xc4:
-		if p := c.take(1); p != nil {
-			n = uint64(p[0])
-		}
+		n = c.number(1, 0)
 	case 0xc5:
-		if p := c.take(2); p != nil {
-			n, least = uint64(binary.BigEndian.Uint16(p)), 1<<8
-		}
+		n = c.number(2, 1<<8)
 	case 0xc6:
-		if p := c.take(4); p != nil {
-			n, least = uint64(binary.BigEndian.Uint32(p)), 1<<16
-		}
+		n = c.number(4, 1<<16)
 	default:
 		c.fail("not a bin value")
-		return nil
 	}
-	switch {
-	case c.failure != "":
-		return nil
-	case n < least:
-		c.fail("bin length is not in its shortest form")
-		return nil
-	case n > uint64(len(c.b)):
+	if n > uint64(len(c.b)) {
 		c.fail("cut short")
 		return nil
 	}
