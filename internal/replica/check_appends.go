@@ -63,22 +63,12 @@ func (c *logComparison) mustRead(entry raft.Mark) bool {
 }
 
 // decodeAppend checks that the blocks of an append continue each other, and sets m.Memberships.
-func decodeAppend(m *raft.Message) error {
-	m.Memberships = nil
+func decodeAppend(m *raft.Message) (err error) {
 	for i, b := range m.Blocks {
 		if i+1 < len(m.Blocks) && b.ChainAfter() != m.Blocks[i+1].Chain() {
 			return fmt.Errorf("inconsistent append message: entries starting at index %d do not follow the preceding entries (chain hash mismatch)", m.Blocks[i+1].First())
 		}
-		if b.Kind() != raft.KindMembership {
-			continue
-		}
-		for body := range b.Entries() {
-			decoded, err := wire.DecodeMembership(body)
-			if err != nil {
-				return err
-			}
-			m.Memberships = append(m.Memberships, raft.MembershipAt{Index: b.First(), Membership: decoded})
-		}
 	}
-	return nil
+	m.Memberships, err = wire.DecodeMemberships(m.Blocks)
+	return err
 }

@@ -59,20 +59,13 @@ func (s *snapshotter) saveState(under raft.GroupID, stateCopy io.Writer, finish 
 		return errors.Join(write.err, write.retryableErr)
 	}
 	s.savingState = true
-	r.addJob(&funcJob{
-		what: "capture the state", lane: LaneApply, abandon: abandon,
+	r.addJobPair(&funcJob{
+		what: "capture the state", lane: LaneApply,
 		run: func() (err error) {
 			write.image, err = capture()
 			return err
 		},
-		then: func(now time.Duration, j *funcJob) {
-			if j.failure != nil {
-				writing.then(now, j)
-				return
-			}
-			r.addJob(writing)
-		},
-	})
+	}, writing)
 }
 
 // FindSavedState returns the state that a check has saved at index, or for index 0 the state from before the latest

@@ -84,18 +84,11 @@ func (s *snapshotter) copyState(to io.Writer, finish func(now time.Duration, ind
 		},
 	}
 	s.setBorrowed(true)
-	r.addJob(&funcJob{
-		what: "capture the state", lane: LaneApply, abandon: abandon,
+	r.addJobPair(&funcJob{
+		what: "capture the state", lane: LaneApply,
 		run: func() (err error) {
 			image, err = applier.Capture()
 			return err
 		},
-		then: func(now time.Duration, j *funcJob) {
-			if j.failure != nil {
-				writing.then(now, j)
-				return
-			}
-			r.addJob(writing)
-		},
-	})
+	}, writing)
 }

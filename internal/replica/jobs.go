@@ -33,6 +33,19 @@ type replicaJob interface {
 
 func (r *Replica) addJob(j replicaJob) { r.work.Jobs = append(r.work.Jobs, j) }
 
+// addJobPair queues first, and second once first has succeeded. second.then gets the job that has failed, or else second.
+func (r *Replica) addJobPair(first, second *funcJob) {
+	first.abandon = second.abandon
+	first.then = func(now time.Duration, j *funcJob) {
+		if j.failure != nil {
+			second.then(now, j)
+			return
+		}
+		r.addJob(second)
+	}
+	r.addJob(first)
+}
+
 func (r *Replica) finishJobs(now time.Duration, finished []Job) {
 	for _, j := range finished {
 		if own, ok := j.(replicaJob); ok {

@@ -210,8 +210,8 @@ func (u *upgrades) runTrial(judge func(now time.Duration, found statemachine.Ins
 			return image.Try(ctx)
 		},
 	}
-	r.addJob(&funcJob{
-		what: "take a trial snapshot", lane: LaneApply, abandon: abandon,
+	r.addJobPair(&funcJob{
+		what: "take a trial snapshot", lane: LaneApply,
 		run: func() (err error) {
 			defer func() { // A layer may judge the state while it captures it, even if that fails.
 				applier.Inspect()
@@ -220,14 +220,7 @@ func (u *upgrades) runTrial(judge func(now time.Duration, found statemachine.Ins
 			image, err = applier.CaptureWithoutUpload()
 			return err
 		},
-		then: func(now time.Duration, j *funcJob) {
-			if j.failure != nil {
-				finish(now, j)
-				return
-			}
-			r.addJob(writing)
-		},
-	})
+	}, writing)
 }
 
 // after returns the failures after one more trial, which has ended with err.
