@@ -58,7 +58,7 @@ const (
 	OutcomeDiffers = wire.OutcomeDiffers
 	// OutcomeNotCompared means that the replica answered, but could not be compared with any other.
 	OutcomeNotCompared = wire.OutcomeNotCompared
-	// OutcomeNoAnswer means that the server is unreachable, or runs a version of oarlock without state checks.
+	// OutcomeNoAnswer means that the server has stopped, or is unreachable or far behind.
 	OutcomeNoAnswer = wire.OutcomeNoAnswer
 )
 

@@ -425,7 +425,7 @@ func (c *stateChecks) forgetComplete() {
 }
 
 // askForCheck asks the leader for a state check if this follower has restored its state or executed entries since its
-// last check. It repeats the request at growing intervals, because the leader's version may not support checks.
+// last check. It repeats the request at growing intervals, because a request may be lost, or the leader's checks may be turned off.
 func (c *stateChecks) askForCheck(now time.Duration) {
 	r := c.r
 	interval := r.group.CheckInterval

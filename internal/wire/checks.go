@@ -104,7 +104,7 @@ const (
 	OutcomeDiffers CheckOutcome = "differs"
 	// OutcomeNotCompared means that the replica answered, but could not be compared with any other.
 	OutcomeNotCompared CheckOutcome = "not_compared"
-	// OutcomeNoAnswer means that the server is unreachable, or runs a version of oarlock without state checks.
+	// OutcomeNoAnswer means that the server has stopped, or is unreachable or far behind.
 	OutcomeNoAnswer CheckOutcome = "no_answer"
 )
 

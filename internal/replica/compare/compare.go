@@ -444,7 +444,7 @@ func (f *Findings) Result(check *wire.CheckRequest, m raft.Membership) wire.Chec
 	for _, member := range members {
 		one := wire.ReplicaCheck{Server: member.ID, Voter: m.IsVoter(member.ID, member.Store)}
 		if r := ReportOf(check.Reports, ReplicaOf(member)); r == nil {
-			one.Outcome, one.Reason = wire.OutcomeNoAnswer, "it has stopped, is unreachable or far behind, or its version of oarlock has no state checks"
+			one.Outcome, one.Reason = wire.OutcomeNoAnswer, "it has stopped, or is unreachable or far behind"
 		} else {
 			one.Build, one.Hashed, one.StateHash, one.Saved, one.SaveError = r.Build, r.Hashed, r.StateHash, r.Saved, r.SaveError
 			one.SnapshotHash = r.SnapshotHash

@@ -4,10 +4,8 @@ import (
 	"cmp"
 	"context"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/oarlock/oarlock/client"
@@ -20,9 +18,6 @@ const (
 	expiryBytes = 8                     // see kv.ScanWithExpiry
 	clockPause  = 50 * time.Millisecond // between two attempts to learn the cluster time
 )
-
-var errOldServer = errors.New("keys have lifetimes, which the server's release cannot export; upgrade the servers, or give the " +
-	"lifetimes up with `oarlock kv scan --json --values --limit 0`")
 
 func queryPage(ctx context.Context, c *client.Client, query []byte) (pairs []Pair, more bool, err error) {
 	result, err := c.Query(ctx, query)
@@ -44,9 +39,6 @@ func readPage(ctx context.Context, c *client.Client, from, to []byte, limit int)
 func readPageWithTTL(ctx context.Context, c *client.Client, from, to []byte, limit int) (_ []Pair, more bool, _ error) {
 	for {
 		pairs, more, err := queryPage(ctx, c, kv.ScanWithExpiry(from, to, limit))
-		if err != nil && strings.Contains(err.Error(), kv.ErrBadQuery.Error()) { // Only the text crosses the network.
-			return readPageOfOldServer(ctx, c, from, to, limit)
-		}
 		var expiries []int64
 		if err == nil {
 			expiries, err = cutExpiries(pairs)
@@ -83,17 +75,6 @@ func cutExpiries(pairs []Pair) ([]int64, error) {
 		expiries[i], pairs[i].Value = int64(binary.BigEndian.Uint64(pair.Value)), pair.Value[expiryBytes:]
 	}
 	return expiries, nil
-}
-
-// readPageOfOldServer succeeds only if no key has a lifetime. It asks twice, because one may begin or end during the scan.
-func readPageOfOldServer(ctx context.Context, c *client.Client, from, to []byte, limit int) (_ []Pair, more bool, _ error) {
-	before, beforeErr := groupStatus(ctx, c)
-	pairs, more, err := readPage(ctx, c, from, to, limit)
-	after, afterErr := groupStatus(ctx, c)
-	if err = errors.Join(beforeErr, err, afterErr); err == nil && len(pairs) > 0 && (before.Timers || after.Timers) {
-		err = errOldServer
-	}
-	return pairs, more, err
 }
 
 // groupStatus returns what the client's server, usually the leader, reports about the client's group.
