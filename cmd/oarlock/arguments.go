@@ -206,7 +206,7 @@ var mayBeEmpty = []string{"after", "tls-certificate", "tls-key", "tls-authoritie
 
 // checkEmptyFlags refuses what a script passes if a variable is unset: an empty value or, without quotes, the next flag.
 // It runs before every command.
-func checkEmptyFlags(c *cobra.Command, _ []string) (err error) {
+func checkEmptyFlags(c *cobra.Command) (err error) {
 	c.Flags().Visit(func(flag *pflag.Flag) {
 		takesText := strings.HasPrefix(flag.Value.Type(), "string") // The parser refuses such values for other flags.
 		if err != nil || !takesText || slices.Contains(mayBeEmpty, flag.Name) {

@@ -26,9 +26,6 @@ func newBootstrap() *cobra.Command {
 			"command is interrupted, repeat it. It fails if the cluster already exists.\n\n" +
 			"Never put it into a start script: servers whose disks are not mounted would begin a second, empty cluster.",
 	}, func(c *cobra.Command, path string, _ []string) error {
-		if err := checkDurationFlags(c); err != nil {
-			return err
-		}
 		servers, err := newBootstrapClient(path)
 		if err != nil {
 			return err

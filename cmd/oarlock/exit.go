@@ -86,7 +86,7 @@ func checkDurationFlags(c *cobra.Command) error {
 	for _, name := range []string{"timeout", "ttl"} {
 		d, err := c.Flags().GetDuration(name)
 		switch {
-		case err != nil: // the command has no such flag
+		case err != nil || !c.Flags().Changed(name): // the command has no such flag, or uses its default
 		case d < 0:
 			return withCode(exitUsage, fmt.Errorf("--%s %v is negative", name, d))
 		case d == 0 && name == "timeout":

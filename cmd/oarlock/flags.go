@@ -162,9 +162,6 @@ func withTimeout(c *cobra.Command) *cobra.Command {
 	run := c.RunE
 	c.RunE = func(c *cobra.Command, given []string) error {
 		if c.Flags().Changed("timeout") {
-			if err := checkDurationFlags(c); err != nil {
-				return err
-			}
 			ctx, cancel := context.WithTimeout(c.Context(), timeout)
 			defer cancel()
 			c.SetContext(ctx)

@@ -157,9 +157,6 @@ func (f *kvFlags) runWithClient(call func(context.Context, *client.Client, []str
 // requests. An error that has no exit status of its own gets exitNoResult.
 func (f *kvFlags) runWithKeyspace(call func(context.Context, keyspace.Space, []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, a []string) (err error) {
-		if err := checkDurationFlags(cmd); err != nil {
-			return err
-		}
 		if err := refuseTwoDefaults(cmd, configFlag(cmd)); err != nil {
 			return err
 		}

@@ -64,7 +64,7 @@ func newTail(group *groupFlag) *cobra.Command {
 			"Exit status 5: there was no response within --timeout, or the request was refused.",
 	}, func(c *cobra.Command, path string, _ []string) (err error) {
 		from, err := t.startIndex()
-		if err = errors.Join(err, checkDurationFlags(c)); err != nil {
+		if err != nil {
 			return err
 		}
 		conf, err := target{path: path, timeout: t.timeout, redirects: true, exit: exitNoResult}.load(c.Context())

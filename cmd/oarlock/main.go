@@ -2,6 +2,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -54,7 +55,8 @@ func newRoot() *cobra.Command {
 			"Servers that start from a list of members, as with `oarlock node --members`, need neither `init` nor `join`.\n\n" +
 			"OARLOCK_LOG sets the log level of a server, globally or per component: OARLOCK_LOG=raft=debug,info",
 		Version: server.Version(), SilenceUsage: true, SilenceErrors: true,
-		Args: rejectUnknownSubcommand, PersistentPreRunE: checkEmptyFlags, RunE: showHelp,
+		Args: rejectUnknownSubcommand, RunE: showHelp,
+		PersistentPreRunE: func(c *cobra.Command, _ []string) error { return cmp.Or(checkEmptyFlags(c), checkDurationFlags(c)) },
 	}
 	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return withCode(exitUsage, err) })
 	addGlobalFlags(root)

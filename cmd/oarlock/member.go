@@ -32,9 +32,6 @@ type memberFlags struct {
 // run. If groupHelp is empty, the subcommand has no --group flag.
 func (f *memberFlags) newAdminCommand(use, short, groupHelp string, run func(g *adminCall, words []string) error) *cobra.Command {
 	c := withConfigArg(&cobra.Command{Use: use, Short: short}, func(c *cobra.Command, path string, words []string) error {
-		if err := checkDurationFlags(c); err != nil {
-			return err
-		}
 		deadline, cluster := time.Now().Add(f.timeout), target{path: path, timeout: f.timeout, pool: new(remote.Pool)}
 		defer cluster.pool.Close()
 		if c.Name() == "verify" { // Its status 1 means that replicas differ.

@@ -49,15 +49,7 @@ func newNode() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		if format {
-			if err := formatBeforeStart(conf, []config.Member{m}); err != nil {
-				return err
-			}
-		}
-		ctx, stop := signalContext(c.Context())
-		defer stop()
-		members := []config.Member{m}
-		return service.Serve(conf, members, func() error { return runMembers(ctx, conf, members, witness) })
+		return serveMembers(c.Context(), conf, []config.Member{m}, format, witness)
 	})
 	c.Flags().BoolVar(&format, "init", false, "format the data directory first; fails if it already contains a store")
 	c.Flags().BoolVar(&witness, "witness", false, "vote and store the log, but run no application")
@@ -82,14 +74,7 @@ func newCluster() *cobra.Command {
 			return withCode(exitUsage, fmt.Errorf("N %q is not a number from 1 to %d, the number of members in %s",
 				rest[0], len(conf.Members), path))
 		}
-		if format {
-			if err := formatBeforeStart(conf, conf.Members[:n]); err != nil {
-				return err
-			}
-		}
-		ctx, stop := signalContext(c.Context())
-		defer stop()
-		return service.Serve(conf, conf.Members[:n], func() error { return runMembers(ctx, conf, conf.Members[:n], false) })
+		return serveMembers(c.Context(), conf, conf.Members[:n], format, false)
 	})
 	c.Flags().BoolVar(&format, "init", false, "format the data directories first; fails if any already contains a store")
 	return c
@@ -103,11 +88,20 @@ func formatBeforeStart(conf *config.Config, members []config.Member) error {
 	return formatMembers(conf, members, leaveOutInitAdvice)
 }
 
+// serveMembers runs servers until a signal arrives. With format, it formats their data directories first.
+func serveMembers(ctx context.Context, conf *config.Config, members []config.Member, format, witness bool) error {
+	if format {
+		if err := formatBeforeStart(conf, members); err != nil {
+			return err
+		}
+	}
+	ctx, stop := signalContext(ctx)
+	defer stop()
+	return service.Serve(conf, members, func() error { return runMembers(ctx, conf, members, witness) })
+}
+
 // signalContext returns a context that is cancelled by SIGINT or SIGTERM. A second signal ends the process at once.
 func signalContext(ctx context.Context) (context.Context, context.CancelFunc) {
-	if ctx == nil {
-		ctx = context.Background()
-	}
 	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
 	context.AfterFunc(ctx, stop)
 	return ctx, stop

@@ -41,9 +41,6 @@ func newRepair() *cobra.Command {
 			"If that server is lost for good, stop the copy, and accept it with --keep-log. Those writes are then lost.\n\n" +
 			"For a server that starts from a list of members, pass its data directory as CONFIG.",
 	}, func(c *cobra.Command, path string, rest []string) error {
-		if err := checkDurationFlags(c); err != nil {
-			return err
-		}
 		conf, err := loadConfig(path)
 		if err != nil {
 			return err

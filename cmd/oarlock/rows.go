@@ -75,7 +75,7 @@ func (r *rowsCommand) readArguments(c *cobra.Command, given []string) error {
 	case len(given) > 0:
 		s.Key = given[1:]
 	}
-	return checkDurationFlags(c)
+	return nil
 }
 
 func (r *rowsCommand) run(c *cobra.Command, given []string) (err error) {

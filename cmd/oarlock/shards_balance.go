@@ -161,7 +161,7 @@ func (g *adminCall) printBalancePlan() error {
 		if i == 0 {
 			fmt.Fprintln(w, "SHARD\tSERVERS\tTO SERVERS\tLEADER\tTO LEADER")
 		}
-		fmt.Fprintf(w, "%s/%d\t%s\t%s\t%d\t%d\n", v.Set, v.Shard, joinServers(v.From), joinServers(v.To), v.FromLeader, v.ToLeader)
+		fmt.Fprintf(w, "%s/%d\t%s\t%s\t%d\t%d\n", v.Set, v.Shard, commaList(v.From), commaList(v.To), v.FromLeader, v.ToLeader)
 	}
 	fmt.Fprintf(w, "replicas to move: %d; leaders to move: %d\n", replicas, leaders)
 	if paused {

@@ -56,15 +56,11 @@ func newShardRow(s client.ShardInfo) shardRow {
 
 // describeServers returns a shard's servers, and those to which it moves.
 func (r shardRow) describeServers() string {
-	text := joinServers(r.Servers)
+	text := commaList(r.Servers)
 	if !slices.Equal(r.Servers, r.Wanted) {
-		text += " -> " + joinServers(r.Wanted)
+		text += " -> " + commaList(r.Wanted)
 	}
 	return text
-}
-
-func joinServers(ids []raft.ServerID) string {
-	return cmp.Or(strings.ReplaceAll(strings.Trim(fmt.Sprint(ids), "[]"), " ", ","), "-")
 }
 
 // shardFilter holds the flags of `group list`.

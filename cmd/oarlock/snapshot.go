@@ -26,9 +26,6 @@ func newSnapshot() *cobra.Command {
 			"unless you give its ID: it then fetches a snapshot from the leader.\n\n" +
 			"A server with snapshots on demand deletes the file again after ten minutes, unless it has no leader.",
 	}, func(c *cobra.Command, path string, rest []string) error {
-		if err := checkDurationFlags(c); err != nil {
-			return err
-		}
 		conf, err := target{path: path, timeout: timeout}.load(c.Context())
 		if err != nil {
 			return err

@@ -39,9 +39,6 @@ func newStatus() *cobra.Command {
 			"themselves as leader of a group; a server runs on a store that the others do not recognize; no server has\n" +
 			"the state; a witness leads; the servers have several histories.\n\n" + statusJSONHelp + shardsJSONHelp + zonesJSONHelp,
 	}, func(c *cobra.Command, path string, _ []string) error {
-		if err := checkDurationFlags(c); err != nil {
-			return err
-		}
 		var clash error
 		conf, err := target{path: path, timeout: givenTimeout(c), observes: true, onClash: func(err error) { clash = err }}.load(c.Context())
 		if err != nil {
