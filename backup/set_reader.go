@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash"
 	"hash/crc32"
 	"io"
 	"slices"
@@ -22,8 +23,8 @@ type SetReader struct {
 	ledger  setLedger
 	listed  []listedPart
 	current *Reader
-	summed  *summingReader // checksums the bytes that s.current reads
-	started bool           // Next has already returned the reader of a single-group backup
+	summed  hash.Hash32 // checksums the bytes that s.current reads
+	started bool        // Next has already returned the reader of a single-group backup
 	info    Info
 	ended   bool
 }
@@ -121,8 +122,8 @@ func (s *SetReader) Next() (*Reader, error) {
 		s.frames.from = rest
 		return nil, s.readEnd()
 	}
-	s.summed = &summingReader{from: rest}
-	r, err := NewReader(s.summed)
+	s.summed = crc32.NewIEEE()
+	r, err := NewReader(io.TeeReader(rest, s.summed))
 	if err != nil {
 		return nil, fmt.Errorf("the group at byte %d: %w", s.frames.bytes, err)
 	}
@@ -150,7 +151,7 @@ func (s *SetReader) finishPart() error {
 	}
 	s.frames.bytes += r.info.Bytes
 	s.ledger.parts = append(s.ledger.parts, r.info)
-	s.listed = append(s.listed, listedPart{Group: uint64(r.info.Snapshot.Group), Bytes: r.info.Bytes, Checksum: s.summed.checksum})
+	s.listed = append(s.listed, listedPart{Group: uint64(r.info.Snapshot.Group), Bytes: r.info.Bytes, Checksum: s.summed.Sum32()})
 	return nil
 }
 
@@ -194,18 +195,6 @@ func (s *SetReader) readList(listAt int64) (list setList, err error) {
 		}
 	}
 	return list, s.frames.checkNothingFollows()
-}
-
-type summingReader struct {
-	from     io.Reader
-	checksum uint32
-}
-
-// Read implements io.Reader.
-func (r *summingReader) Read(p []byte) (int, error) {
-	n, err := r.from.Read(p)
-	r.checksum = crc32.Update(r.checksum, crc32.IEEETable, p[:n])
-	return n, err
 }
 
 // Parts gives access to the groups of a backup file in any order.

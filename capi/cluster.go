@@ -168,13 +168,13 @@ func (b *clusterBinding) findLeader(ctx context.Context) (raft.ServerID, *server
 }
 
 // waitForTick waits until the next poll is due. It fails if ctx is done or the cluster is being freed.
-func (b *clusterBinding) waitForTick(ctx context.Context, ticker *time.Ticker) error {
+func (b *clusterBinding) waitForTick(ctx context.Context) error {
 	select {
 	case <-b.freeing:
 		return server.ErrClosed
 	case <-ctx.Done():
 		return errTimeout
-	case <-ticker.C:
+	case <-time.After(clusterPollInterval):
 		return nil
 	}
 }
@@ -185,14 +185,12 @@ func oargo_cluster_leader(h C.uintptr_t, timeout C.int64_t, out *C.uint64_t, tas
 		ctx, cancel := timeoutContext(timeout)
 		defer cancel()
 		b := clusterOf(h)
-		ticker := time.NewTicker(clusterPollInterval)
-		defer ticker.Stop()
 		for {
 			if id, s := b.findLeader(ctx); s != nil {
 				*out = C.uint64_t(id)
 				return C.OAR_OK
 			}
-			if err := b.waitForTick(ctx, ticker); err != nil {
+			if err := b.waitForTick(ctx); err != nil {
 				return fail(fmt.Errorf("%w: %d of %d servers are running, but none is leader", err, len(b.runningServers()), len(b.allMembers())), C.OAR_ERR_TIMEOUT)
 			}
 		}
@@ -212,8 +210,6 @@ func oargo_cluster_settle(h C.uintptr_t, timeout C.int64_t, task *C.struct_oar_t
 // that moment. It fails if a server has stopped after a failure, because that server would never catch up.
 func (b *clusterBinding) settle(ctx context.Context) error {
 	var goal raft.Index // the index that all servers must apply; 0 until a leader is found
-	ticker := time.NewTicker(clusterPollInterval)
-	defer ticker.Stop()
 	for {
 		why, err := b.findLaggingServer(goal)
 		if err != nil || why == "" && goal > 0 {
@@ -227,7 +223,7 @@ func (b *clusterBinding) settle(ctx context.Context) error {
 			}
 			why = "there is no leader"
 		}
-		if err := b.waitForTick(ctx, ticker); err != nil {
+		if err := b.waitForTick(ctx); err != nil {
 			return fmt.Errorf("%w: %s", err, why)
 		}
 	}

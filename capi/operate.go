@@ -60,7 +60,7 @@ func runOnClient(h C.uintptr_t, timeout C.int64_t, task *C.struct_oar_task, call
 type jsonObject = map[string]any
 
 // writeReport passes a report to C, unless out is nil.
-func writeReport(out **C.char, report jsonObject) error {
+func writeReport(out **C.char, report any) error {
 	if out == nil {
 		return nil
 	}

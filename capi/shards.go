@@ -7,9 +7,7 @@ import "C"
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
-	"fmt"
 	"runtime/cgo"
 	"unsafe"
 
@@ -123,12 +121,7 @@ func oargo_client_list_shards(h C.uintptr_t, timeout C.int64_t, out **C.char, ta
 		for _, set := range sets {
 			list = append(list, jsonObject{"name": set.Name, "kind": set.Kind, "count": set.Count, "replicas": set.Replicas})
 		}
-		text, err := json.Marshal(list)
-		if err != nil {
-			return fmt.Errorf("%w: encoding the list: %w", errPanic, err)
-		}
-		*out = C.CString(string(text))
-		return nil
+		return writeReport(out, list)
 	})
 }
 

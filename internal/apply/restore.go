@@ -191,7 +191,7 @@ func unusableSnapshotError(meta raft.SnapshotMeta, err error) error {
 
 // restoreStream restores the machine from a snapshot stream.
 func (a *Applier) restoreStream(file io.Reader, meta raft.SnapshotMeta) error {
-	r := bufio.NewReaderSize(cancellableReader{a.ctx, file}, BufferBytes)
+	r := bufio.NewReaderSize(CancellableReader{a.ctx, file}, BufferBytes)
 	at, images, err := readHeaderOf(r, meta)
 	if err != nil {
 		return err

@@ -94,7 +94,7 @@ func (a *Applier) decodeAndFinishUpload(b raft.Block, i raft.Index, body []byte)
 	if _, err := io.Copy(io.Discard, a.upload.newReader(a.index)); err != nil {
 		return s, err
 	}
-	state := bufio.NewReaderSize(cancellableReader{a.ctx, a.upload.newReader(a.index)}, BufferBytes)
+	state := bufio.NewReaderSize(CancellableReader{a.ctx, a.upload.newReader(a.index)}, BufferBytes)
 	backup, _, err := ReadHeader(state)
 	if err != nil {
 		return s, err
@@ -273,7 +273,7 @@ func (a *Applier) openVerifiedUpload(want wire.RollbackState) (_ io.Reader, rule
 		return nil, rules, fmt.Errorf("the uploaded backup is %d bytes with checksum %08x, expected %d bytes with checksum %08x: verify the backup",
 			sum.bytes, sum.checksum, want.Bytes, want.Checksum)
 	}
-	state := bufio.NewReaderSize(cancellableReader{a.ctx, a.upload.newReader(a.index)}, BufferBytes)
+	state := bufio.NewReaderSize(CancellableReader{a.ctx, a.upload.newReader(a.index)}, BufferBytes)
 	at, _, err := ReadHeader(state)
 	if err != nil {
 		return nil, rules, fmt.Errorf("the uploaded backup does not contain a valid snapshot: %w", err)

@@ -145,22 +145,22 @@ func VerifySnapshot(ctx context.Context, snapshots persistentlog.Snapshots, meta
 	if err != nil {
 		return err
 	}
-	_, err = io.Copy(io.Discard, cancellableReader{ctx, file})
+	_, err = io.Copy(io.Discard, CancellableReader{ctx, file})
 	return errors.Join(err, file.Close())
 }
 
-// cancellableReader fails once its context is cancelled.
-type cancellableReader struct {
-	ctx  context.Context
-	from io.Reader
+// CancellableReader fails once its context is cancelled.
+type CancellableReader struct {
+	Ctx  context.Context
+	From io.Reader
 }
 
 // Read implements io.Reader.
-func (r cancellableReader) Read(p []byte) (int, error) {
-	if r.ctx.Err() != nil {
-		return 0, context.Cause(r.ctx)
+func (r CancellableReader) Read(p []byte) (int, error) {
+	if r.Ctx.Err() != nil {
+		return 0, context.Cause(r.Ctx)
 	}
-	return r.from.Read(p)
+	return r.From.Read(p)
 }
 
 // cancellableWriter fails once its context is cancelled.

@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/appname"
 	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/internal/wire"
@@ -65,7 +66,9 @@ func (s *Spec) restorePlaced(ctx context.Context, o Options) error {
 	p, path := s.List.placed, s.Self.Dir.PlacedBackup()
 	stream := func(_ context.Context, use func(io.Reader) error) error { return backup.WithFile(path, use) }
 	if p.servers == nil && p.failure == nil {
-		p.failure = stream(ctx, func(from io.Reader) error { return p.read(cancellableReader{ctx, from}, appname.Of(o.Machine)) })
+		p.failure = stream(ctx, func(from io.Reader) error {
+			return p.read(apply.CancellableReader{Ctx: ctx, From: from}, appname.Of(o.Machine))
+		})
 	}
 	if p.failure == nil {
 		if err := s.requireNoOtherCluster(ctx, p); err != nil {

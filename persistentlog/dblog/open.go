@@ -128,13 +128,8 @@ func Open(dir string, open Opener, options Options) (_ *Log, err error) {
 		dir = workdir.Pin(dir)
 	}
 	options = options.withDefaults()
-	if err := storeKind.CheckFormatted(options.FS, dir); err != nil {
+	if err := storeKind.CheckBeforeOpen(options.FS, dir, private, options.Logger); err != nil {
 		return nil, err
-	}
-	if private {
-		if err := storeKind.CheckModes(dir, options.Logger); err != nil {
-			return nil, err
-		}
 	}
 	l := &Log{dir: dir, fence: storeKind.NewFence(options.Logger), groups: make(map[raft.GroupID]*groupState)}
 	if l.lock, err = storeKind.Lock(options.FS, dir); err != nil {

@@ -78,13 +78,8 @@ func Open(dir string, options Options) (_ *Log, err error) {
 		dir: dir, options: options, fence: fence, reserve: reserve, wal: wal, fs: fence.Guard(wal),
 		groups: make(map[raft.GroupID]*groupState), pendingCompactions: make(map[raft.GroupID]compaction),
 	}
-	if err := storeKind.CheckFormatted(l.fs, dir); err != nil {
+	if err := storeKind.CheckBeforeOpen(l.fs, dir, private, options.Logger); err != nil {
 		return nil, err
-	}
-	if private {
-		if err := storeKind.CheckModes(dir, options.Logger); err != nil {
-			return nil, err
-		}
 	}
 	if l.lock, err = storeKind.Lock(options.FS, dir); err != nil {
 		return nil, err

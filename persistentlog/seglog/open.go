@@ -172,13 +172,8 @@ func Open(dir string, options Options) (_ *Log, err error) {
 		}
 		return nil
 	}
-	if err := storeKind.CheckFormatted(l.fs, dir); err != nil {
+	if err := storeKind.CheckBeforeOpen(l.fs, dir, private, options.Logger); err != nil {
 		return nil, err
-	}
-	if private {
-		if err := storeKind.CheckModes(dir, options.Logger); err != nil {
-			return nil, err
-		}
 	}
 	if l.lock, err = storeKind.Lock(l.fs, dir); err != nil {
 		return nil, err

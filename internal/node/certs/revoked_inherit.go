@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"path/filepath"
 	"strings"
 
@@ -61,10 +60,8 @@ func appendRevoked(path, text string) error {
 	} else if textfile.IsUTF16(content) {
 		return fmt.Errorf("%s is not in UTF-8", path)
 	}
-	file, err := os.OpenFile(path, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o644) // Clients may read the same file.
-	if err != nil {
+	if err := osfile.Append(path, text); err != nil { // Clients may read the same file.
 		return err
 	}
-	_, err = file.WriteString(text)
-	return errors.Join(err, file.Sync(), file.Close(), osfile.SyncDir(filepath.Dir(path)))
+	return osfile.SyncDir(filepath.Dir(path))
 }

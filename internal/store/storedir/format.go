@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"log/slog"
 	"slices"
 	"syscall"
 
@@ -98,6 +99,14 @@ func FinishFormat(f vfs.FS, dir string) error {
 		return err
 	}
 	return SyncDir(f, dir)
+}
+
+// CheckBeforeOpen calls CheckFormatted. If dir is on the real file system, it also calls CheckModes.
+func (k Kind) CheckBeforeOpen(f vfs.FS, dir string, isReal bool, logger *slog.Logger) error {
+	if err := k.CheckFormatted(f, dir); err != nil || !isReal {
+		return err
+	}
+	return k.CheckModes(dir, logger)
 }
 
 // CheckFormatted returns nil if dir contains a store. The error matches ErrNotFormatted if there is no store, or

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/osfile"
 	"github.com/oarlock/oarlock/internal/text/units"
 )
 
@@ -42,19 +43,10 @@ func (a *Authority) record(name string, replaced, issued *x509.Certificate) erro
 	if replaced != nil {
 		lines = line("replaced", replaced) + lines
 	}
-	if err := appendText(a.Path(serialsFile), lines); err != nil {
+	if err := osfile.Append(a.Path(serialsFile), lines); err != nil {
 		return fmt.Errorf("%s.crt was not written, because its serial number cannot be recorded: %w; make that file writable", a.Path(name), err)
 	}
 	return nil
-}
-
-func appendText(path, text string) error {
-	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
-	if err != nil {
-		return err
-	}
-	_, err = file.WriteString(text)
-	return errors.Join(err, file.Sync(), file.Close())
 }
 
 // addNames adds the alternative names of old to c, apart from the URI of a cluster.

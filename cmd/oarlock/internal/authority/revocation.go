@@ -11,6 +11,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/node/certs"
 	"github.com/oarlock/oarlock/internal/node/datadir"
+	"github.com/oarlock/oarlock/internal/system/osfile"
 	"github.com/oarlock/oarlock/internal/text/textfile"
 )
 
@@ -83,7 +84,7 @@ func (a *Authority) Revoke(issued Issued) error {
 			added += serial + " # " + issued.File + "\n"
 		}
 	}
-	if err := appendText(a.Path(RevokedFile), added); err != nil {
+	if err := osfile.Append(a.Path(RevokedFile), added); err != nil {
 		return err
 	}
 	return datadir.Dir(a.dir).Sync()
