@@ -17,7 +17,6 @@ import (
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/statetext"
 	"github.com/oarlock/oarlock/feed"
 	"github.com/oarlock/oarlock/internal/admin"
-	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -131,7 +130,7 @@ func (t *tailer) findSchema(ctx context.Context) []string {
 	ctx, cancel := context.WithTimeout(ctx, t.timeout)
 	defer cancel()
 	schema, err := admin.Of(t.client).Schema(ctx)
-	if isOlderServer := errors.Is(err, wire.ErrMalformed); err != nil && !isOlderServer {
+	if err != nil {
 		fmt.Fprintf(stderr, "warning: some arguments are shown as bytes, because the schema is unknown: %v\n", err)
 	}
 	return schema

@@ -119,8 +119,6 @@ func (r *rowsCommand) explain(err error) error {
 		return withCode(exitUsage, err)
 	case errors.Is(err, client.ErrNoShards):
 		return withCode(exitUsage, fmt.Errorf("%w; `oarlock shards list` shows the sets", err))
-	case errors.Is(err, wire.ErrMalformed) && strings.Contains(err.Error(), "no method"):
-		err = fmt.Errorf("%w; upgrade the servers, or use `oarlock state save`", err)
 	}
 	return withCode(exitNoResult, err)
 }

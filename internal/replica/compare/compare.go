@@ -509,8 +509,6 @@ func whyNoEqualSnapshot(own *wire.CheckReport, reports []wire.CheckReport) strin
 	switch {
 	case own.SnapshotError != "":
 		return "no snapshot was taken: " + own.SnapshotError
-	case own.SnapshotHash == 0:
-		return "its release of oarlock compares no snapshots"
 	case slices.ContainsFunc(reports, hasOtherSnapshot):
 		return "its snapshot differs from another replica's, which equal states can cause too: add a state hash, or compare " +
 			"the states with `oarlock state save`"
