@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/replica"
@@ -58,12 +59,8 @@ func (s *Server) runsOnlyShards() bool {
 	if allStop {
 		return false
 	}
-	for _, g := range s.sortedGroups() {
-		if g.id < wire.CatalogGroup && g.stopCause() == nil {
-			return false
-		}
-	}
-	return true
+	isOwnAndRunning := func(g *group) bool { return g.id < wire.CatalogGroup && g.stopCause() == nil }
+	return !slices.ContainsFunc(s.sortedGroups(), isOwnAndRunning)
 }
 
 // stoppedShardsProblem describes the replicas of shards and of the catalog that have failed, or returns "".

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/system/clock"
@@ -50,10 +51,6 @@ func retry(ctx context.Context, call func() error) error {
 
 // isTemporary reports whether the cause of an error usually ends without an operator, as an election does.
 func isTemporary(err error) bool {
-	for _, temporary := range []error{wire.ErrNoLeader, wire.ErrNotLeader, wire.ErrBusy, wire.ErrBehind, wire.ErrNotReady} {
-		if errors.Is(err, temporary) {
-			return true
-		}
-	}
-	return false
+	temporary := []error{wire.ErrNoLeader, wire.ErrNotLeader, wire.ErrBusy, wire.ErrBehind, wire.ErrNotReady}
+	return slices.ContainsFunc(temporary, func(one error) bool { return errors.Is(err, one) })
 }

@@ -3,6 +3,7 @@ package replica
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/appname"
@@ -163,12 +164,7 @@ func (c *identityCheck) hasSecondMember() bool {
 	if len(m.Learners) == 0 {
 		return false
 	}
-	for _, p := range c.r.node.Status().Progress {
-		if p.Match > 0 {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(c.r.node.Status().Progress, func(p raft.ProgressStatus) bool { return p.Match > 0 })
 }
 
 // finishRecordUpdate handles the result of writing or deleting a record. A failure is reported and retried later. It

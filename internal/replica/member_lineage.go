@@ -32,8 +32,15 @@ type lineageWrites struct {
 	took   atomic.Int64 // the duration of the latest write
 }
 
+// reserve returns the time in freeAt, or now if that is later, and moves freeAt to a gap after it.
 func (w *lineageWrites) reserve(now time.Duration) time.Duration {
-	return reserveTime(&w.freeAt, now, max(lineageWriteGap, lineageWritePause*time.Duration(w.took.Load())))
+	gap := max(lineageWriteGap, lineageWritePause*time.Duration(w.took.Load()))
+	for {
+		free := w.freeAt.Load()
+		if at := max(now, time.Duration(free)); w.freeAt.CompareAndSwap(free, int64(at+gap)) {
+			return at
+		}
+	}
 }
 
 // lineageKeeper spreads and stores what the Node needs to recognize an old copy of a store, and reports the copies that the

@@ -2,7 +2,6 @@ package replica
 
 import (
 	"errors"
-	"sync/atomic"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/wire"
@@ -43,14 +42,4 @@ func (r *Replica) addRecordJob(lane Lane, name string, value any, finish func(no
 		},
 		then: func(now time.Duration, j *funcJob) { finish(now, j.failure) },
 	})
-}
-
-// reserveTime returns the time in freeAt, or now if that is later, and moves freeAt to a gap after it.
-func reserveTime(freeAt *atomic.Int64, now, gap time.Duration) time.Duration {
-	for {
-		free := freeAt.Load()
-		if at := max(now, time.Duration(free)); freeAt.CompareAndSwap(free, int64(at+gap)) {
-			return at
-		}
-	}
 }

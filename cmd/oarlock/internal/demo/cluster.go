@@ -255,12 +255,7 @@ func (c *cluster) collectStates(ctx context.Context) ([]serverState, error) {
 			}
 			states = append(states, serverState{server: p.member.ID, applied: after.Applied, keys: keys, hash: hash})
 		}
-		for _, s := range states {
-			if s.applied != states[0].applied {
-				return false
-			}
-		}
-		return true
+		return !slices.ContainsFunc(states, func(s serverState) bool { return s.applied != states[0].applied })
 	})
 	return states, err
 }

@@ -200,9 +200,7 @@ func (l *Load) ReadBack(ctx context.Context) (lost int, err error) {
 	errs := make([]error, readBackWorkers)
 	var wg sync.WaitGroup
 	for r := range readBackWorkers {
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
+		wg.Go(func() {
 			for {
 				k := int(next.Add(1)) - 1
 				if k >= len(l.keys) {
@@ -219,7 +217,7 @@ func (l *Load) ReadBack(ctx context.Context) (lost int, err error) {
 					bad.Add(1)
 				}
 			}
-		}()
+		})
 	}
 	wg.Wait()
 	return int(bad.Load()), errors.Join(errs...)
