@@ -152,7 +152,7 @@ func (c *stateChecks) receiveNotice(now time.Duration, m *raft.Message, body []b
 }
 
 func (c *stateChecks) handleRequest(now time.Duration, request *wire.CheckRequest) {
-	reply := wire.CheckReply{ID: request.ID, Seen: len(request.Reports), Sealed: c.r.seals.own.Sealed, Hashing: len(c.r.hashes.running) > 0}
+	reply := wire.CheckReply{ID: request.ID, Seen: len(request.Reports), Sealed: c.r.seals.own.Sealed, Hashing: c.r.hashes.isHashing(now)}
 	if compare.ReportOf(request.Reports, c.self) == nil {
 		own := c.findOwn(request.ID)
 		if own == nil {

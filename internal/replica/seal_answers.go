@@ -26,6 +26,7 @@ type answerHold struct {
 
 	dispute      disputeKind // why the oldest answer waits for a seal
 	passed       raft.Index  // the answers up to this entry need no further comparison
+	gaveUpIn     raft.Term   // the term in which an answer has got no seal; zero once one has come
 	lenientUntil [disputeKinds]time.Duration
 }
 
@@ -124,6 +125,8 @@ func (h *answerHold) buildOf(m raft.Member) uint64 {
 	}
 	return 0
 }
+
+func (h *answerHold) noteSealed() { h.gaveUpIn = 0 }
 
 func (h *answerHold) noteGone(m raft.Member) {
 	if p := h.find(m); p != nil {
@@ -311,7 +314,8 @@ func (h *answerHold) ask(now time.Duration) {
 		isUnasked, mayHaveCaughtUp := subscribes && p.askedTerm != r.term, subscribes && p.isBehind
 		switch {
 		case isUnasked || isDue && (isWaiting || mayHaveCaughtUp):
-			if p.askedTerm = h.ledTerm; !r.isWitness(p.member) {
+			p.askedTerm = h.ledTerm
+			if !r.isWitness(p.member) {
 				r.sendNotice(p.member, topicOutcomeRequest, outcomeRequest{Term: h.ledTerm})
 			}
 		case p.askedTerm != 0 && !h.needsOutcomes():
@@ -356,7 +360,7 @@ func (h *answerHold) judge(now time.Duration, answer *withheldAnswer) (maySend b
 		return true
 	}
 	outcomes, kind, waits := h.count(now, answer)
-	switch isCautious := h.countBuilds() > 2 && r.hasCheapHash() && !r.seals.isStuck; {
+	switch isCautious := h.countBuilds() > 2 && r.hasCheapHash() && h.gaveUpIn != r.term; {
 	case isCautious:
 		kind = max(kind, disputeCaution)
 	case outcomes.MayAnswer():
@@ -411,7 +415,7 @@ func (h *answerHold) count(now time.Duration, answer *withheldAnswer) (o seal.Ou
 			worst = max(worst, kind)
 		}
 	}
-	o.IsSure = o.IsSure || r.seals.isStuck
+	o.IsSure = o.IsSure || h.gaveUpIn == r.term && !hasLateTrusted && worst < disputeResult
 	return o, worst, hasLateTrusted || hasLate && o.IsSure // No other build is sure after a command.
 }
 
@@ -456,7 +460,7 @@ func (h *answerHold) endDispute(entry raft.Index) {
 	case kind == disputeRefusal: // A retry is compared again.
 		h.failAll(errUndecided)
 	default:
-		h.passed = r.nextToApply - 1
+		h.passed, h.gaveUpIn = r.nextToApply-1, r.term
 	}
 	h.askAt = r.now // The next turn sends the answers.
 }

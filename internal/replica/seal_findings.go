@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -115,6 +116,25 @@ func (f *sealFindings) isAccepted() bool { return f.record.Accepted == f.r.check
 // isInDoubt reports whether the state may be wrong, so that it must decide no seal and enter no snapshot.
 func (f *sealFindings) isInDoubt() bool { return f.hasFinding() || f.doubt() != nil }
 
+// trust stores the trusted build of a group below level 4.
+func (f *sealFindings) trust(build uint64) {
+	if f.record.Trusted != build {
+		f.record.Trusted, f.writeAt = build, 0
+	}
+}
+
+// inherit takes over the record of 0.11.0. A finding there counts unless this replica has settled the entries up to its index.
+func (f *sealFindings) inherit(old *oldRecord, settled, snapshot raft.Index) {
+	if f.record.Store != old.Store {
+		old.passReportsTo(f)
+	}
+	f.record.Trusted = cmp.Or(f.record.Trusted, old.Build)
+	// Unless it is in the snapshot, a finding has frozen the pointer. So a later snapshot shows that it has ended.
+	if found := old.finding(); found.Index > settled && (old.Difference.Saved || found.Index > snapshot) && !f.hasFinding() {
+		f.show(found)
+	}
+}
+
 // rejectedBuild returns wire.CheckReport.Rejected.
 func (f *sealFindings) rejectedBuild() uint64 {
 	if f.refusal == nil || f.record.Finding.Kind != findingProgram {
@@ -201,7 +221,7 @@ func (f *sealFindings) noteExecuted(from, changed raft.Index, writes apply.Early
 
 // noteProven ends the finding after an equal seal or a rollback.
 func (f *sealFindings) noteProven() {
-	own := &f.r.seals.own
+	own := f.r.seals.own
 	if f.hasFinding() && own.Verdict == seal.Equal && own.Proven >= f.record.Finding.Index && own.Proven > f.restored {
 		f.set(finding{})
 	}

@@ -128,12 +128,13 @@ func (l *checkLeader) decideSeal(now time.Duration) {
 // awaits reports whether a check waits for a member's report. One that is down or behind delays nothing, or the writes would stop at
 // each restart of a rollout.
 func (l *checkLeader) awaits(now time.Duration, round *checkRound, m raft.Member) bool {
-	r, trust := l.r, &l.r.seals.own.Trust
+	r, trust := l.r, l.r.seals.own.Trust
 	waited, build := now-round.reportedAt-4*r.hashes.cost, r.answers.buildOf(m)
 	isHashing := slices.ContainsFunc(round.peers, func(p checkPeer) bool { return p.member.ID == m.ID && p.isHashing })
 	switch {
 	case isHashing && (build == trust.Build || build == trust.Displaced) && r.answers.isInReach(m):
-		return waited < checkCallTimeout // A slow hash must not cost a build the trust. The answers have their own limit.
+		// A slow hash must not cost a build the trust. But a check must end before an answer stops waiting for it, or it could undo that answer.
+		return waited < checkCallTimeout && (r.answers.dispute == disputeNone || waited < r.lag.limit())
 	case r.seals.isStarting && r.findings.lastOld > r.seals.own.Sure:
 		return waited < 2*r.checks.publishDelay() // After a start of all servers, the one with the newest snapshot may come last.
 	}

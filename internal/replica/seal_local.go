@@ -47,7 +47,7 @@ type oldRecord struct {
 }
 
 func (l *localSeals) load(stored *raft.State) {
-	r, f := l.r, &l.r.findings
+	r := l.r
 	var old oldRecord
 	err := r.readRecord(oldRecordName, &old)
 	if err != nil {
@@ -63,14 +63,7 @@ func (l *localSeals) load(stored *raft.State) {
 			l.stored = old.Hashes[n-1]
 		}
 	}
-	if f.record.Store != old.Store {
-		old.passReportsTo(f)
-	}
-	f.record.Trusted = cmp.Or(f.record.Trusted, old.Build)
-	// Unless it is in the snapshot, a finding has frozen the pointer. So a later snapshot shows that it has ended.
-	if found := old.finding(); found.Index > settled && (old.Difference.Saved || found.Index > stored.Snapshot.Index) && !f.hasFinding() {
-		f.show(found)
-	}
+	r.findings.inherit(&old, settled, stored.Snapshot.Index)
 }
 
 // finding returns the stop or the doubt of the last build of 0.11.0. This build may have the same application.
@@ -173,9 +166,7 @@ func (l *localSeals) conclude(check *wire.CheckRequest, own *wire.CheckReport) {
 			}
 		}
 	}
-	if f := &r.findings; f.record.Trusted != right.Hash.Build {
-		f.record.Trusted, f.writeAt = right.Hash.Build, 0
-	}
+	r.findings.trust(right.Hash.Build)
 	applier, sure := r.applier, own.Sure
 	r.seals.changeStanding(func() { applier.PassLocalSeal(&right, hash, sure) }, func() {})
 }

@@ -78,7 +78,7 @@ func (s *outcomeSender) send(outcomes apply.Outcomes) {
 }
 
 func (s *outcomeSender) tell(asker *outcomeAsker, outcomes apply.Outcomes) {
-	asker.told, outcomes.Hashing = outcomes.Next, len(s.r.hashes.running) > 0
+	asker.told, outcomes.Hashing = outcomes.Next, s.r.hashes.isHashing(s.r.now)
 	s.r.sendNotice(asker.member, topicOutcomes, outcomes)
 }
 

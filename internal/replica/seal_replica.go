@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/seal"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -199,6 +200,7 @@ func (s *seals) noteStanding(own apply.Standing) {
 	}
 	if own.Passed != nil && own.Passed != before.Passed {
 		s.isStuck = false
+		r.answers.noteSealed()
 		r.findings.notePassed(own.Passed)
 		r.applier.EndHoldOfDifference()
 	}
@@ -435,7 +437,7 @@ func (s *seals) addToReport(report *wire.CheckReport, o *apply.Observation) {
 	hasSkippedLast := s.own.Sealed > s.own.Proven && !s.own.IsSure() // That seal may have refuted this state.
 	report.Abstains, report.IsAccepted = r.findings.isInDoubt() || s.enabled && hasSkippedLast, r.findings.isAccepted()
 	if !s.enabled { // It follows no trust, so any other replica knows better.
-		report.Sure = 1
+		report.Sure = seal.NeverSure
 	}
 	if s.canSeal() {
 		report.Fields = o.FieldHashes

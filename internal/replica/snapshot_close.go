@@ -195,8 +195,8 @@ func (c *closeSnapshot) needsSealFirst(now time.Duration, isCovered bool) bool {
 
 // startSeal asks for a seal of the executed entries if that is possible, and reports whether it has.
 func (c *closeSnapshot) startSeal(now time.Duration) bool {
-	r, s := c.r, &c.r.seals
-	if c.hasAskedSeal || !s.enabled || !s.isInLog() || !s.hasUnsealed() || c.isOutOfTime(now) {
+	r := c.r
+	if c.hasAskedSeal || !r.seals.enabled || !r.seals.isInLog() || !r.seals.hasUnsealed() || c.isOutOfTime(now) {
 		return false
 	}
 	c.hasAskedSeal = true
@@ -207,7 +207,7 @@ func (c *closeSnapshot) startSeal(now time.Duration) bool {
 	}
 	c.awaitsSeal = true
 	index := max(c.index, r.applied)
-	s.await(index, func() bool { return s.own.Sealed >= index }, func() {
+	r.seals.await(index, func() bool { return r.seals.own.Sealed >= index }, func() {
 		c.awaitsSeal = false
 		c.release()
 	})

@@ -82,7 +82,8 @@ func (u *upgrades) mayFinalizeTables(now time.Duration, schema []string, program
 	if u.mayEndWayBack(now, u.r.applier.ActivatesTable(schema), programs) {
 		return true
 	}
-	if l.polling = l.isNear; !l.isNear {
+	l.polling = l.isNear
+	if !l.isNear {
 		u.answerRequest(fmt.Errorf("%w: group %d cannot be finalized: %s", wire.ErrUpgrade, u.r.group.ID, describeBlockers(l.doubted)))
 		l.doubted = nil
 	}

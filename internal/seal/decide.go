@@ -54,7 +54,7 @@ func (c *Check) Decide(awaited []uint64) *wire.Seal {
 // restart of the last server with the previous program would end its say.
 func (c *Check) withDisplaced(s *wire.Seal) *wire.Seal {
 	for i := range c.Reports {
-		if r := &c.Reports[i]; r.Build == c.Displaced && !r.Abstains && IsEqual(r, &s.Hash) {
+		if r := &c.Reports[i]; r.Build == c.Displaced && canHaveTrust(r, &s.Hash) {
 			s.Hash, s.Overrules = r.HashAt(c.Index), true
 			break
 		}
@@ -77,12 +77,20 @@ func TrustAfter(t wire.Trust, s *wire.Seal) wire.Trust {
 	return t
 }
 
+// NeverSure is wire.CheckReport.Sure of a replica that passes no seals, because its automatic checks are off.
+const NeverSure = 1
+
+// canHaveTrust reports whether a replica has the right state, and could confirm answers.
+func canHaveTrust(r *wire.CheckReport, right *wire.CheckHash) bool {
+	return !r.Abstains && r.Sure != NeverSure && IsEqual(r, right)
+}
+
 func (c *Check) isTrusted(build uint64) bool { return c.Trusted == 0 || c.Trusted == build }
 
 // preferTrusted returns the hashes of a replica with the trusted build and the right state, if there is one. Under load, the
 // build that has just lost the trust is the surest at the next check. Without this rule, each seal would move the trust back.
 func (c *Check) preferTrusted(right *wire.CheckHash) wire.CheckHash {
-	keepsTrust := func(r wire.CheckReport) bool { return c.isTrusted(r.Build) && !r.Abstains && IsEqual(&r, right) }
+	keepsTrust := func(r wire.CheckReport) bool { return c.isTrusted(r.Build) && canHaveTrust(&r, right) }
 	if k := slices.IndexFunc(c.Reports, keepsTrust); k >= 0 && !c.isTrusted(right.Build) {
 		return c.Reports[k].HashAt(c.Index)
 	}

@@ -15,7 +15,6 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/bubble"
-	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/memlog"
 	"github.com/oarlock/oarlock/raft"
@@ -71,7 +70,6 @@ func (r *restoredLedger) run(dismisses bool) (booked, error) {
 // withHistory runs a test on rollouts with random payments. isChanged is true if the next release executes one of them differently.
 func withHistory(t *testing.T, test func(t *testing.T, o *ledgerRollout, isChanged bool)) {
 	t.Helper()
-	slowtest.Mark(t)
 	releases := slices.Concat(faultyLedgers[:4], correctLedgers)
 	for seed := range uint64(*ledgerRollouts / 2) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
