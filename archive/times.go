@@ -116,8 +116,7 @@ func (r *reader) addTimes(ctx context.Context, to *timeTable, segments ...object
 // indexAt returns the last entry of the state at a time.
 func (r *reader) indexAt(ctx context.Context, t time.Time) (index raft.Index, times timeTable, err error) {
 	index, err = r.resolve(ctx, &times, t)
-	var refusal *backup.TimeError
-	if errors.As(err, &refusal) {
+	if refusal, ok := errors.AsType[*backup.TimeError](err); ok {
 		err = r.unreachableTime(refusal)
 	}
 	return index, times, err

@@ -211,8 +211,7 @@ func newFailure(err error, otherwise C.oar_status) failure {
 			}
 		}
 	}
-	var other *server.NotLeaderError
-	if errors.As(err, &other) {
+	if other, ok := errors.AsType[*server.NotLeaderError](err); ok {
 		f.leader, f.address = other.Leader, other.Address
 	}
 	return f

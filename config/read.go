@@ -49,8 +49,7 @@ func (c *Config) readWith(content []byte, set keySetter) error {
 	// Run the strict parser first. Unlike the syntax tree, it enforces all of TOML's rules, such as no duplicate keys or tables.
 	var whole map[string]any
 	if err := toml.Unmarshal(content, &whole); err != nil {
-		var syntax *toml.DecodeError
-		if errors.As(err, &syntax) {
+		if syntax, ok := errors.AsType[*toml.DecodeError](err); ok {
 			line, column := syntax.Position()
 			return &Error{File: c.path, Line: line, Text: describeSyntaxError(strings.TrimPrefix(syntax.Error(), "toml: "), content, line, column)}
 		}

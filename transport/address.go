@@ -28,8 +28,7 @@ func HostOf(address string) (host string, err error) {
 func splitAddress(address string) (host string, err error) {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
-		var text *net.AddrError
-		if errors.As(err, &text) {
+		if text, ok := errors.AsType[*net.AddrError](err); ok {
 			return "", errors.New(text.Err)
 		}
 		return "", err

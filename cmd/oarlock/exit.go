@@ -58,8 +58,7 @@ func withCode(code int, err error) error {
 // exitStatus returns the exit status for an error. command is the full name of the command, such as "oarlock node".
 func exitStatus(command string, err error) int {
 	code := exitFailed
-	var coded *exitError
-	if errors.As(err, &coded) {
+	if coded, ok := errors.AsType[*exitError](err); ok {
 		code = coded.code
 	}
 	if code != exitUsage || command != "oarlock node" && command != "oarlock cluster" {

@@ -159,8 +159,7 @@ func (p process) start(ctx context.Context, m config.Member, logger *slog.Logger
 // stopError describes why a node has stopped by itself, and selects the exit status.
 func stopError(n *node.Node) error {
 	err := n.Err()
-	var reopen *node.ReopenError
-	if errors.As(err, &reopen) {
+	if reopen, ok := errors.AsType[*node.ReopenError](err); ok {
 		return withCode(exitCodeForOpen(reopen.Err), fmt.Errorf("server %d: %w", n.ID(), reopen.Err))
 	}
 	if n.Waiting() { // A server that starts from a list could not get its store.

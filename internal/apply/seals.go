@@ -44,8 +44,8 @@ type SealOptions struct {
 type sealState struct {
 	SealOptions
 	standing  Standing
-	checkTerm raft.Term   // the term of standing.Open
-	observed  Observation // the state there, if the caller has hashed it
+	checkTerm raft.Term    // the term of standing.Open
+	observed  *Observation // the state there, or nil unless the caller has hashed it
 
 	isUnsure, differs atomic.Bool // see Hold
 }
@@ -73,7 +73,7 @@ func (a *Applier) restoreTrust(trust wire.Trust, index raft.Index) {
 	} else if a.level() < wire.LevelSeals {
 		trusted = s.Trusted
 	}
-	s.observed = Observation{}
+	s.observed = nil
 	s.standing = Standing{Replica: seal.Restored(s.Build, trusted, index), Sealed: index, Trust: trust}
 	s.publish()
 }
@@ -129,7 +129,7 @@ func (s *sealState) execute(i raft.Index, found *wire.Seal) {
 	s.standing.Trust, s.standing.Sealed = seal.TrustAfter(s.standing.Trust, found), max(s.standing.Sealed, found.Hash.Index)
 	switch {
 	case s.Build == 0:
-	case s.observed.Hashed && s.observed.Index == found.Hash.Index:
+	case s.observed != nil && s.observed.Index == found.Hash.Index:
 		s.pass(i, found, s.observed.CheckHash(s.Build), s.observed.Sure)
 	default:
 		s.standing.Skip(i, found)

@@ -124,8 +124,7 @@ func (r *Reader) Next(ctx context.Context) ([]feed.Item, error) {
 		select {
 		case o := <-r.attempt:
 			r.attempt = nil
-			var temporary Temporary
-			if errors.As(o.err, &temporary) {
+			if temporary, ok := errors.AsType[Temporary](o.err); ok {
 				r.noteFailure(temporary.Err)
 			} else if r.ctx.Err() == nil {
 				return r.accept(o)

@@ -190,8 +190,7 @@ func (c *membershipChanges) translateError(err error) error {
 // refusalReason returns the reason in an error of the Node, or an empty string. It omits the Node's sentinel error,
 // because callers receive this package's sentinel instead.
 func refusalReason(err error) string {
-	var r *raft.ReasonError
-	if errors.As(err, &r) {
+	if r, ok := errors.AsType[*raft.ReasonError](err); ok {
 		return r.Reason.Error()
 	}
 	return ""

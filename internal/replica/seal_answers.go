@@ -455,7 +455,7 @@ func (h *answerHold) endDispute(entry raft.Index) {
 		h.lenientUntil[kind] = r.now + max(pause, suspensionIntervals*r.group.CheckInterval, r.checks.cycle())
 	case isSealed:
 	case kind >= disputeResult && command != "" && !h.isMixed():
-		h.first.split = command + " was executed, but gave another result on another server"
+		h.first.split = "one of the first calls of " + command + " was executed, but gave another result on another server"
 		h.failAll(fmt.Errorf("%w: %s: look for a clock, random numbers or map order in it", wire.ErrUnknown, h.first.split))
 	case kind == disputeRefusal: // A retry is compared again.
 		h.failAll(errUndecided)

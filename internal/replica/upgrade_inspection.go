@@ -128,9 +128,13 @@ func (p *inspection) refresh(finish func()) {
 	})
 }
 
-// trustsSnapshots reports whether a snapshot is as good as the log. With a problem, it may lose what the log keeps.
+// trustsSnapshots reports whether a snapshot is as good as the log. With a problem or a difference, it may lose what the log keeps.
+// But the seals explain a difference between builds, and the last server with the trusted one must save the only right state.
 func (p *inspection) trustsSnapshots() bool {
-	return len(p.problems) == 0 && len(p.r.quarantine.differences) == 0
+	r := p.r
+	isHidden := func(d wire.Difference) bool { return d.Kind == wire.DifferenceHidden }
+	isExplained := r.answers.isPossible() && !r.quarantine.findings.DiffersWithinBuild() && !slices.ContainsFunc(r.quarantine.differences, isHidden)
+	return len(p.problems) == 0 && (len(r.quarantine.differences) == 0 || isExplained)
 }
 
 // noteMessage records a snapshot that a member could not fetch.

@@ -37,8 +37,7 @@ func (e *ReturnedError) Unwrap() error { return e.Cause }
 // sets MinIndex, so that the retry cannot read an older state than the failed attempt. Linearizable and Lease already
 // guarantee that, and are returned unchanged.
 func ResumeAfter(c raft.Consistency, err error) raft.Consistency {
-	var returned *ReturnedError
-	if errors.As(err, &returned) && (c.Level == raft.Stale || c.Level == raft.Bounded) {
+	if returned, ok := errors.AsType[*ReturnedError](err); ok && (c.Level == raft.Stale || c.Level == raft.Bounded) {
 		c.Level, c.MinIndex = raft.Bounded, max(c.MinIndex, returned.Index, 1)
 	}
 	return c

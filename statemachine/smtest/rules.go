@@ -45,8 +45,7 @@ func hasRule(err error) bool {
 
 // brokenRule returns the rule attached to err, or else the check's own rule.
 func (c check) brokenRule(err error) string {
-	var p *ruleError
-	if errors.As(err, &p) {
+	if p, ok := errors.AsType[*ruleError](err); ok {
 		return p.name
 	}
 	return c.name

@@ -52,7 +52,7 @@ var carelessRollouts = map[string]func(*ledgerRollout) []raft.ServerID{
 		o.stop(3, false)
 		o.start(2, true)
 		o.start(3, true)
-		return []raft.ServerID{1, 3} // Server 3 knew of a difference, so it has taken no snapshot.
+		return []raft.ServerID{1}
 	},
 	"the others agree while one is cut off": func(o *ledgerRollout) []raft.ServerID {
 		o.missFee()
@@ -167,6 +167,58 @@ func TestGoingBackUnderChangedCommandsEndsWithOneState(t *testing.T) {
 		}
 		require.True(t, o.check(client.CheckNow).Agrees())
 	})
+}
+
+func TestGoingBackWhileChangedCommandsArriveKeepsEveryAnswer(t *testing.T) {
+	for seed := range uint64(*ledgerRollouts / 2) {
+		bubble.Test(t, func(t *testing.T) {
+			o := startLedger(t, rand.New(rand.NewPCG(seed, 9)), 3, faultyLedgers[0])
+			var latest booked
+			pay := func() {
+				var err error
+				latest, err = o.pay(true)
+				require.NoError(t, err, "seed %d", seed)
+				time.Sleep(time.Duration(o.random.IntN(3)) * checkTime / 2)
+			}
+			o.upgrade(client.UpgradeHold)
+			o.rollOutTo(1, 2, 3)
+			time.Sleep(checkTime)
+			ids := o.shuffled()
+			for _, id := range ids[:2] {
+				pay()
+				o.stop(id, o.oneIn(3))
+				pay()
+				o.start(id, false)
+				time.Sleep(checkTime)
+				require.True(t, o.isStopped(id), "seed %d", seed)
+				if o.oneIn(2) { // That is too early, but must do no harm.
+					o.check(client.CheckNow)
+					_, err := o.Client().ReplaceState(o.limited(), id, false)
+					require.NoError(t, err, "seed %d", seed)
+					o.Isolate(id)
+					pay()
+					o.Heal()
+				}
+				pay()
+			}
+			if o.oneIn(2) {
+				o.restart(ids[2], true, true)
+				time.Sleep(checkTime)
+			}
+			o.restart(ids[2], false, false)
+			time.Sleep(checkTime)
+			for _, id := range ids[:2] {
+				_, err := o.Client().ReplaceState(o.limited(), id, true)
+				require.NoError(t, err, "seed %d", seed)
+			}
+			require.True(t, o.check(client.CheckNow).Agrees(), "seed %d", seed)
+			for _, id := range ids {
+				got, err := o.read(id)
+				require.NoError(t, err, "seed %d", seed)
+				require.Equal(t, latest, got, "seed %d", seed)
+			}
+		})
+	}
 }
 
 func TestALeaderAcknowledgesNoDiscardedWriteThatTheTrustedBuildRefuses(t *testing.T) {

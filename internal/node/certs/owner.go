@@ -143,8 +143,7 @@ func verifyChain(pair *keyPair, trust *authorities, now time.Time, usage x509.Ex
 	_, err := leaf.Verify(x509.VerifyOptions{
 		Roots: trust.pool, Intermediates: intermediates, CurrentTime: now, KeyUsages: []x509.ExtKeyUsage{usage},
 	})
-	var invalid x509.CertificateInvalidError
-	if errors.As(err, &invalid) && invalid.Cert != leaf {
+	if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && invalid.Cert != leaf {
 		return fmt.Errorf("%s: %w", describe(invalid.Cert), err)
 	}
 	return err

@@ -16,8 +16,7 @@ var fatalAcceptErrors = []error{syscall.EBADF, syscall.EINVAL, syscall.ENOTSOCK,
 // or a resource ran out. Linux also passes arbitrary network errors through accept(2), so every system error counts as temporary
 // unless it is in fatalAcceptErrors. Any other error is temporary only if it is a timeout or its Temporary method returns true.
 func IsTemporary(err error) bool {
-	var number syscall.Errno
-	if errors.As(err, &number) {
+	if number, ok := errors.AsType[syscall.Errno](err); ok {
 		return !slices.ContainsFunc(fatalAcceptErrors, func(e error) bool { return errors.Is(number, e) })
 	}
 	var timeout interface{ Timeout() bool }
