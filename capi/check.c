@@ -7,9 +7,7 @@ oar_status oar_check_new_machine(struct oar_check *c, uint64_t number, struct oa
     void *user_data = NULL;
     *text = NULL;
     OAR_TRY(oar_machine_new(&c->vtable, NULL, machine));
-    oar_callback_enter();
-    oar_status status = c->machine_new(c->user_data, number, &user_data);
-    oar_callback_message(text, oar_callback_leave(), status, "machine_new");
+    oar_status status = OAR_CALL_HOST(text, "machine_new", c->machine_new(c->user_data, number, &user_data));
     (*machine)->user_data = user_data;
     if (status != OAR_OK) {
         oar_machine_free(*machine); /* the factory created nothing to destroy */
@@ -23,9 +21,7 @@ oar_status oar_check_reopen(struct oar_check *c, struct oar_machine *crashed, st
     *text = NULL;
     oar_status status = oar_machine_new(&next->vtable, NULL, machine);
     if (status != OAR_OK) return oar_check_release(crashed), status;
-    oar_callback_enter();
-    status = c->reopen(c->user_data, crashed->user_data, &(*machine)->user_data);
-    oar_callback_message(text, oar_callback_leave(), status, "reopen");
+    status = OAR_CALL_HOST(text, "reopen", c->reopen(c->user_data, crashed->user_data, &(*machine)->user_data));
     oar_machine_free(crashed);
     if (status != OAR_OK) {
         oar_machine_free(*machine);
@@ -42,10 +38,8 @@ void oar_check_release(struct oar_machine *m) {
 }
 
 oar_status oar_check_generate(struct oar_check *c, bool query, uint64_t random, struct oar_buf *made, char **text) {
-    oar_callback_enter();
-    oar_status status = (query ? c->query : c->command)(c->user_data, random, made);
-    oar_callback_message(text, oar_callback_leave(), status, query ? "oar_check_options.query" : "oar_check_options.command");
-    return status;
+    const char *name = query ? "oar_check_options.query" : "oar_check_options.command";
+    return OAR_CALL_HOST(text, name, (query ? c->query : c->command)(c->user_data, random, made));
 }
 
 void oar_check_timed_out(struct oar_check *c, const char *text) {

@@ -26,10 +26,8 @@ struct oar_cluster_object {
 
 oar_status oar_call_factory(oar_machine_factory factory, void *user_data, uint64_t number, void **machine_user_data) {
     *machine_user_data = NULL;
-    oar_callback_enter();
-    oar_status status = factory(user_data, number, machine_user_data);
     char *message;
-    oar_callback_message(&message, oar_callback_leave(), status, "machine_new");
+    oar_status status = OAR_CALL_HOST(&message, "machine_new", factory(user_data, number, machine_user_data));
     if (status != OAR_OK)
         status = oar_failed_because(OAR_ERR_STATE_MACHINE, OAR_ERR_STATE_MACHINE, message != NULL ? message : "machine_new failed");
     free(message);

@@ -46,19 +46,13 @@ void oar_kinds_destroy(struct oar_server_object *s) {
 }
 
 oar_status oar_kind_create(struct oar_kind_object *k, const oar_shard *shard, char **text) {
-    oar_callback_enter();
-    oar_status status = k->callbacks.create(k->user_data, shard);
-    oar_callback_message(text, oar_callback_leave(), status, "create");
-    return status;
+    return OAR_CALL_HOST(text, "create", k->callbacks.create(k->user_data, shard));
 }
 
 oar_status oar_kind_drop(struct oar_kind_object *k, const oar_shard *shard, char **text) {
     *text = NULL;
     if (k->callbacks.drop == NULL) return OAR_OK;
-    oar_callback_enter();
-    oar_status status = k->callbacks.drop(k->user_data, shard);
-    oar_callback_message(text, oar_callback_leave(), status, "drop");
-    return status;
+    return OAR_CALL_HOST(text, "drop", k->callbacks.drop(k->user_data, shard));
 }
 
 static oar_status check_shard_machine(const oar_shard_machine *o) {

@@ -123,9 +123,7 @@ void oar_callback_message(char **text, char *message, oar_status status, const c
 #define CALL_WITH_TOPICS(name, changed, awaited, call)                                                                 \
     ({                                                                                                                 \
         struct oar_topic_target outer_ = oar_topics_collect((struct oar_topic_target){changed, awaited});              \
-        oar_callback_enter();                                                                                          \
-        oar_status status_ = (call);                                                                                   \
-        oar_callback_message(text, oar_callback_leave(), status_, name);                                               \
+        oar_status status_ = OAR_CALL_HOST(text, name, call);                                                          \
         (void)oar_topics_collect(outer_);                                                                              \
         status_;                                                                                                       \
     })
@@ -188,10 +186,7 @@ oar_status oar_machine_prepare(struct oar_machine *m, void **snapshot, char **te
     *snapshot = NULL;
     *text = NULL;
     if (m->vtable.snapshot_prepare == NULL) return OAR_OK;
-    oar_callback_enter();
-    oar_status status = m->vtable.snapshot_prepare(m->user_data, snapshot);
-    oar_callback_message(text, oar_callback_leave(), status, "snapshot_prepare");
-    return status;
+    return OAR_CALL_HOST(text, "snapshot_prepare", m->vtable.snapshot_prepare(m->user_data, snapshot));
 }
 
 oar_status oar_machine_write(struct oar_machine *m, void **snapshot, uintptr_t go, char **text) {
@@ -213,10 +208,7 @@ void oar_machine_release(struct oar_machine *m, void **snapshot) {
 
 oar_status oar_machine_restore(struct oar_machine *m, uintptr_t go, char **text) {
     oar_reader reader = {go};
-    oar_callback_enter();
-    oar_status status = m->vtable.restore(m->user_data, &reader);
-    oar_callback_message(text, oar_callback_leave(), status, "restore");
-    return status;
+    return OAR_CALL_HOST(text, "restore", m->vtable.restore(m->user_data, &reader));
 }
 
 int oar_machine_next_due(struct oar_machine *m, int64_t *time) {
@@ -242,10 +234,7 @@ oar_status oar_machine_inspect(struct oar_machine *m, struct oar_buf *report, ch
 }
 
 oar_status oar_machine_load(struct oar_machine *m, uint64_t *index, struct oar_records *records, char **text) {
-    oar_callback_enter();
-    oar_status status = m->vtable.load(m->user_data, index, records);
-    oar_callback_message(text, oar_callback_leave(), status, "load");
-    return status;
+    return OAR_CALL_HOST(text, "load", m->vtable.load(m->user_data, index, records));
 }
 
 oar_status oar_machine_commit(struct oar_machine *m, uint64_t index, uint32_t flags, const oar_record *records, size_t count, char **text) {
@@ -253,19 +242,13 @@ oar_status oar_machine_commit(struct oar_machine *m, uint64_t index, uint32_t fl
 }
 
 oar_status oar_machine_sync(struct oar_machine *m, uint64_t index, char **text) {
-    oar_callback_enter();
-    oar_status status = m->vtable.sync(m->user_data, index);
-    oar_callback_message(text, oar_callback_leave(), status, "sync");
-    return status;
+    return OAR_CALL_HOST(text, "sync", m->vtable.sync(m->user_data, index));
 }
 
 oar_status oar_machine_set_version(struct oar_machine *m, uint64_t active, char **text) {
     *text = NULL;
     if (m->vtable.set_version == NULL) return OAR_OK;
-    oar_callback_enter();
-    oar_status status = m->vtable.set_version(m->user_data, active);
-    oar_callback_message(text, oar_callback_leave(), status, "set_version");
-    return status;
+    return OAR_CALL_HOST(text, "set_version", m->vtable.set_version(m->user_data, active));
 }
 
 oar_status oar_machine_migrate(struct oar_machine *m, uint64_t to, const oar_entry *entry, char **text) {
@@ -275,10 +258,7 @@ oar_status oar_machine_migrate(struct oar_machine *m, uint64_t to, const oar_ent
 }
 
 oar_status oar_machine_set_schema(struct oar_machine *m, const char *const *items, size_t count, uint32_t flags, char **text) {
-    oar_callback_enter();
-    oar_status status = m->vtable.set_schema(m->user_data, items, count, flags);
-    oar_callback_message(text, oar_callback_leave(), status, "set_schema");
-    return status;
+    return OAR_CALL_HOST(text, "set_schema", m->vtable.set_schema(m->user_data, items, count, flags));
 }
 
 oar_status oar_machine_change_schema(struct oar_machine *m, const char *const *items, size_t count, char **text) {
@@ -290,9 +270,7 @@ oar_status oar_machine_admit(struct oar_machine *m, const oar_entry *commands, s
     OAR_TRY(begin_results(&m->results, count, text));
     for (size_t i = 0; i < count; i++) {
         char *message;
-        oar_callback_enter();
-        oar_status status = OAR_WITH_KV(m, false, m->vtable.admit(m->user_data, commands[i].command, commands[i].command_len));
-        oar_callback_message(&message, oar_callback_leave(), status, "admit");
+        oar_status status = OAR_CALL_HOST(&message, "admit", OAR_WITH_KV(m, false, m->vtable.admit(m->user_data, commands[i].command, commands[i].command_len)));
         /* An empty reason would admit the command. */
         const char *reason = status == OAR_OK ? "" : message != NULL && *message != 0 ? message : "admit gave no reason";
         status = oar_results_add(&m->results, reason, strlen(reason));

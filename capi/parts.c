@@ -71,33 +71,24 @@ oar_status oar_network_check(const oar_network *network, void *user_data) {
 
 /* ---- Calling the callbacks ---- */
 
-/* Calls a callback and evaluates to its status. Sets *text to the callback's error message. */
-#define CALL_HOST(name, call)                                                                                             \
-    ({                                                                                                                 \
-        oar_callback_enter();                                                                                          \
-        oar_status status_ = (call);                                                                                   \
-        oar_callback_message(text, oar_callback_leave(), status_, name);                                                           \
-        status_;                                                                                                       \
-    })
-
 oar_status oar_part_open(struct oar_part *p, const char *directory, const char *name, uint32_t flags, uintptr_t *db, char **text) {
     void *opened = NULL;
-    oar_status status = CALL_HOST("open", p->database.open(p->user_data, directory, name, flags, &opened));
+    oar_status status = OAR_CALL_HOST(text, "open", p->database.open(p->user_data, directory, name, flags, &opened));
     *db = (uintptr_t)opened;
     return status;
 }
 
 oar_status oar_part_write(struct oar_part *p, uintptr_t db, const oar_key_range *deleted, size_t deleted_count,
                           const oar_record *records, size_t record_count, char **text) {
-    return CALL_HOST("write", p->database.write((void *)db, deleted, deleted_count, records, record_count));
+    return OAR_CALL_HOST(text, "write", p->database.write((void *)db, deleted, deleted_count, records, record_count));
 }
 
 oar_status oar_part_read(struct oar_part *p, uintptr_t db, const oar_key_range *range, size_t bytes_wanted,
                          struct oar_records *records, char **text) {
-    return CALL_HOST("read", p->database.read((void *)db, range, bytes_wanted, records));
+    return OAR_CALL_HOST(text, "read", p->database.read((void *)db, range, bytes_wanted, records));
 }
 
-oar_status oar_part_close(struct oar_part *p, uintptr_t db, char **text) { return CALL_HOST("close", p->database.close((void *)db)); }
+oar_status oar_part_close(struct oar_part *p, uintptr_t db, char **text) { return OAR_CALL_HOST(text, "close", p->database.close((void *)db)); }
 
 void oar_part_crash(struct oar_part *p, uintptr_t db) {
     oar_callback_enter();
@@ -112,11 +103,11 @@ void oar_part_fail_next_write(struct oar_part *p, uintptr_t db, uint64_t seed) {
 }
 
 oar_status oar_part_listen(struct oar_part *p, const char *address, int *fd, char **text) {
-    return CALL_HOST("listen", p->network.listen ? p->network.listen(p->user_data, address, fd) : oar_fail("oar_network.listen is NULL"));
+    return OAR_CALL_HOST(text, "listen", p->network.listen ? p->network.listen(p->user_data, address, fd) : oar_fail("oar_network.listen is NULL"));
 }
 
 oar_status oar_part_connect(struct oar_part *p, const char *address, int cancel_fd, int *fd, char **text) {
-    return CALL_HOST("connect", p->network.connect(p->user_data, address, cancel_fd, fd));
+    return OAR_CALL_HOST(text, "connect", p->network.connect(p->user_data, address, cancel_fd, fd));
 }
 
 void oar_part_destroy(struct oar_part *p) {
