@@ -19,13 +19,8 @@ static oar_status write_backup(oar_client *client, const oar_backup_options *opt
     if (o.flags & ~(OAR_BACKUP_HISTORY | OAR_BACKUP_FULL_SPEED | OAR_BACKUP_FORCE | OAR_BACKUP_PARTIAL))
         return oar_failed(OAR_ERR_FLAGS, "oar_backup_options.flags (%#x) contains an unknown flag", o.flags);
     if (path == NULL) return oar_failed(OAR_ERR_ARGUMENT, "path is NULL");
-    OAR_TRY(oar_check_timeout(timeout));
-    OAR_TRY(oar_check_may_wait());
-    struct oar_client_object *c = oar_handle_enter(client, OAR_CLIENT);
-    if (c == NULL) return OAR_ERR_HANDLE;
-    oar_status status = OAR_IN_BACKGROUND(oargo_client_backup(c->go, &o, (char *)(uintptr_t)path, timeout, &made, &task));
-    oar_handle_leave(client);
-    return status == OAR_OK ? copy_info_out(info, &made) : status;
+    OAR_TRY(OAR_WITH_CLIENT(client, timeout, OAR_IN_BACKGROUND(oargo_client_backup(go, &o, (char *)(uintptr_t)path, timeout, &made, &task))));
+    return copy_info_out(info, &made);
 }
 
 oar_status oar_client_backup(oar_client *client, const char *path, int64_t timeout) {
@@ -50,11 +45,8 @@ static oar_status restore_store(oar_config *config, uint64_t server_id, const oa
         return oar_failed(OAR_ERR_ARGUMENT, "oar_restore_options has both until_index and until_time: set only one");
     if (path == NULL) return oar_failed(OAR_ERR_ARGUMENT, "path is NULL");
     OAR_TRY(oar_check_may_wait());
-    uintptr_t conf = (uintptr_t)oar_handle_enter(config, OAR_CONFIG);
-    if (conf == 0) return OAR_ERR_HANDLE;
-    oar_status status = OAR_IN_BACKGROUND(oargo_server_restore(conf, server_id, &o, (char *)(uintptr_t)path, &restored, &task));
-    oar_handle_leave(config);
-    return status == OAR_OK ? copy_info_out(info, &restored) : status;
+    OAR_TRY(OAR_WITH_CONFIG(config, OAR_IN_BACKGROUND(oargo_server_restore(go, server_id, &o, (char *)(uintptr_t)path, &restored, &task))));
+    return copy_info_out(info, &restored);
 }
 
 oar_status oar_server_restore(oar_config *config, uint64_t server_id, const char *path) {

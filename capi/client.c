@@ -43,20 +43,19 @@ oar_status oar_client_open(oar_config *config, const oar_client_options *options
     return oar_client_finish_open(status, c, client);
 }
 
-oar_status oar_client_enter(oar_client *client, int64_t timeout, struct oar_client_object **object) {
+oar_status oar_client_enter(oar_client *client, int64_t timeout, uintptr_t *go) {
     OAR_TRY(oar_check_timeout(timeout));
     OAR_TRY(oar_check_may_wait());
-    return (*object = oar_handle_enter(client, OAR_CLIENT)) == NULL ? OAR_ERR_HANDLE : OAR_OK;
+    struct oar_client_object *c = oar_handle_enter(client, OAR_CLIENT);
+    if (c == NULL) return OAR_ERR_HANDLE;
+    *go = c->go;
+    return OAR_OK;
 }
 
 static oar_status request_json(oar_client *client, enum oar_op op, int64_t timeout, char **out) {
     if (out == NULL) return oar_failed(OAR_ERR_ARGUMENT, "json is NULL");
     *out = NULL;
-    struct oar_client_object *c;
-    OAR_TRY(oar_client_enter(client, timeout, &c));
-    oar_status status = OAR_IN_BACKGROUND(oargo_client_json(c->go, op, timeout, out, &task));
-    oar_handle_leave(client);
-    return status;
+    return OAR_WITH_CLIENT(client, timeout, OAR_IN_BACKGROUND(oargo_client_json(go, op, timeout, out, &task)));
 }
 
 oar_status oar_client_status_json(oar_client *client, int64_t timeout, char **out) {

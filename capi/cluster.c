@@ -91,11 +91,7 @@ static oar_status init_cluster(struct oar_cluster_object *c, const oar_cluster_o
     c->pull = (o->flags & OAR_CLUSTER_PULL) != 0;
     c->servers = o->servers;
     if (o->config == NULL) return OAR_GO(oargo_cluster_new(0, o->servers, &c->go));
-    uintptr_t conf = (uintptr_t)oar_handle_enter(o->config, OAR_CONFIG);
-    if (conf == 0) return OAR_ERR_HANDLE;
-    oar_status status = OAR_GO(oargo_cluster_new(conf, o->servers, &c->go));
-    oar_handle_leave(o->config);
-    return status;
+    return OAR_WITH_CONFIG(o->config, OAR_GO(oargo_cluster_new(go, o->servers, &c->go)));
 }
 
 oar_status oar_cluster_new(const oar_cluster_options *options, oar_cluster **cluster) {
@@ -327,6 +323,15 @@ oar_status oar_cluster_server(oar_cluster *cluster, uint64_t server_id, oar_serv
     return status;
 }
 
+static oar_status enter_cluster(oar_cluster *cluster, uintptr_t *go) {
+    struct oar_cluster_object *c = oar_handle_enter(cluster, OAR_CLUSTER);
+    if (c == NULL) return OAR_ERR_HANDLE;
+    *go = c->go;
+    return OAR_OK;
+}
+
+#define WITH_CLUSTER(cluster, call) OAR_WITH_HANDLE(cluster, enter_cluster(cluster, &go), call)
+
 /* ---- Waiting ---- */
 
 oar_status oar_cluster_leader(oar_cluster *cluster, int64_t timeout, uint64_t *server_id) {
@@ -335,22 +340,14 @@ oar_status oar_cluster_leader(oar_cluster *cluster, int64_t timeout, uint64_t *s
     *server_id = 0;
     OAR_TRY(oar_check_timeout(timeout));
     OAR_TRY(oar_check_may_wait());
-    struct oar_cluster_object *c = oar_handle_enter(cluster, OAR_CLUSTER);
-    if (c == NULL) return OAR_ERR_HANDLE;
-    oar_status status = OAR_IN_BACKGROUND(oargo_cluster_leader(c->go, timeout, server_id, &task));
-    oar_handle_leave(cluster);
-    return status;
+    return WITH_CLUSTER(cluster, OAR_IN_BACKGROUND(oargo_cluster_leader(go, timeout, server_id, &task)));
 }
 
 oar_status oar_cluster_settle(oar_cluster *cluster, int64_t timeout) {
     OAR_ENTER();
     OAR_TRY(oar_check_timeout(timeout));
     OAR_TRY(oar_check_may_wait());
-    struct oar_cluster_object *c = oar_handle_enter(cluster, OAR_CLUSTER);
-    if (c == NULL) return OAR_ERR_HANDLE;
-    oar_status status = OAR_IN_BACKGROUND(oargo_cluster_settle(c->go, timeout, &task));
-    oar_handle_leave(cluster);
-    return status;
+    return WITH_CLUSTER(cluster, OAR_IN_BACKGROUND(oargo_cluster_settle(go, timeout, &task)));
 }
 
 /* ---- Clients and the network ---- */
@@ -376,30 +373,18 @@ oar_status oar_cluster_client(oar_cluster *cluster, const oar_client_options *op
 oar_status oar_cluster_split(oar_cluster *cluster, const uint64_t *server_ids, size_t count) {
     OAR_ENTER();
     if (server_ids == NULL && count > 0) return oar_failed(OAR_ERR_ARGUMENT, "server_ids is NULL, but count is %zu", count);
-    struct oar_cluster_object *c = oar_handle_enter(cluster, OAR_CLUSTER);
-    if (c == NULL) return OAR_ERR_HANDLE;
-    oar_status status = OAR_GO(oargo_cluster_split(c->go, OAR_FOR_GO(server_ids, count), count));
-    oar_handle_leave(cluster);
-    return status;
+    return WITH_CLUSTER(cluster, OAR_GO(oargo_cluster_split(go, OAR_FOR_GO(server_ids, count), count)));
 }
 
 oar_status oar_cluster_cut(oar_cluster *cluster, uint64_t from, uint64_t to) {
     OAR_ENTER();
     if (from == to) return oar_failed(OAR_ERR_ARGUMENT, "cannot cut the network from server %llu to itself", (unsigned long long)from);
-    struct oar_cluster_object *c = oar_handle_enter(cluster, OAR_CLUSTER);
-    if (c == NULL) return OAR_ERR_HANDLE;
-    oar_status status = OAR_GO(oargo_cluster_cut(c->go, from, to));
-    oar_handle_leave(cluster);
-    return status;
+    return WITH_CLUSTER(cluster, OAR_GO(oargo_cluster_cut(go, from, to)));
 }
 
 oar_status oar_cluster_heal(oar_cluster *cluster) {
     OAR_ENTER();
-    struct oar_cluster_object *c = oar_handle_enter(cluster, OAR_CLUSTER);
-    if (c == NULL) return OAR_ERR_HANDLE;
-    oar_status status = OAR_GO(oargo_cluster_heal(c->go));
-    oar_handle_leave(cluster);
-    return status;
+    return WITH_CLUSTER(cluster, OAR_GO(oargo_cluster_heal(go)));
 }
 
 /* ---- Freeing a cluster ---- */

@@ -21,8 +21,10 @@ static oar_status require_string(const char *argument, const char *name) {
     return argument == NULL ? oar_failed(OAR_ERR_ARGUMENT, "%s is NULL", name) : OAR_OK;
 }
 
-/* Enters the handle and returns the configuration's Go handle. On failure, sets the last error and returns 0. */
-static uintptr_t enter_config(oar_config *config) { return (uintptr_t)oar_handle_enter(config, OAR_CONFIG); }
+oar_status oar_config_enter(oar_config *config, uintptr_t *go) {
+    *go = (uintptr_t)oar_handle_enter(config, OAR_CONFIG);
+    return *go == 0 ? OAR_ERR_HANDLE : OAR_OK;
+}
 
 oar_status oar_config_new(oar_config **config) {
     uintptr_t go = 0;
@@ -59,62 +61,38 @@ oar_status oar_config_set(oar_config *config, const char *key, const char *value
     OAR_ENTER();
     OAR_TRY(require_string(key, "key"));
     OAR_TRY(require_string(value, "value"));
-    uintptr_t go = enter_config(config);
-    if (go == 0) return OAR_ERR_HANDLE;
-    oar_status status = OAR_GO(oargo_config_set(go, (char *)(uintptr_t)key, (char *)(uintptr_t)value));
-    oar_handle_leave(config);
-    return status;
+    return OAR_WITH_CONFIG(config, OAR_GO(oargo_config_set(go, (char *)(uintptr_t)key, (char *)(uintptr_t)value)));
 }
 
 oar_status oar_config_value(oar_config *config, const char *key, char **value) {
     OAR_ENTER();
     OAR_TRY(clear_output(value, "value"));
     OAR_TRY(require_string(key, "key"));
-    uintptr_t go = enter_config(config);
-    if (go == 0) return OAR_ERR_HANDLE;
-    oar_status status = OAR_GO(oargo_config_value(go, (char *)(uintptr_t)key, value));
-    oar_handle_leave(config);
-    return status;
+    return OAR_WITH_CONFIG(config, OAR_GO(oargo_config_value(go, (char *)(uintptr_t)key, value)));
 }
 
 oar_status oar_config_validate(oar_config *config) {
     OAR_ENTER();
-    uintptr_t go = enter_config(config);
-    if (go == 0) return OAR_ERR_HANDLE;
-    oar_status status = OAR_GO(oargo_config_validate(go));
-    oar_handle_leave(config);
-    return status;
+    return OAR_WITH_CONFIG(config, OAR_GO(oargo_config_validate(go)));
 }
 
 oar_status oar_config_members(oar_config *config, uint64_t *ids, size_t room, size_t *count) {
     OAR_ENTER();
     if (count == NULL || (ids == NULL && room > 0)) return oar_failed(OAR_ERR_ARGUMENT, "count is NULL, or ids is NULL although room is not 0");
     *count = 0;
-    uintptr_t go = enter_config(config);
-    if (go == 0) return OAR_ERR_HANDLE;
-    oar_status status = OAR_GO(oargo_config_members(go, OAR_FOR_GO(ids, room), room, count));
-    oar_handle_leave(config);
-    return status;
+    return OAR_WITH_CONFIG(config, OAR_GO(oargo_config_members(go, OAR_FOR_GO(ids, room), room, count)));
 }
 
 oar_status oar_config_dump(oar_config *config, char **toml) {
     OAR_ENTER();
     OAR_TRY(clear_output(toml, "toml"));
-    uintptr_t go = enter_config(config);
-    if (go == 0) return OAR_ERR_HANDLE;
-    oar_status status = OAR_GO(oargo_config_dump(go, toml));
-    oar_handle_leave(config);
-    return status;
+    return OAR_WITH_CONFIG(config, OAR_GO(oargo_config_dump(go, toml)));
 }
 
 oar_status oar_config_write_file(oar_config *config, const char *path) {
     OAR_ENTER();
     OAR_TRY(require_string(path, "path"));
-    uintptr_t go = enter_config(config);
-    if (go == 0) return OAR_ERR_HANDLE;
-    oar_status status = OAR_GO(oargo_config_write(go, (char *)(uintptr_t)path));
-    oar_handle_leave(config);
-    return status;
+    return OAR_WITH_CONFIG(config, OAR_GO(oargo_config_write(go, (char *)(uintptr_t)path)));
 }
 
 oar_status oar_config_free(oar_config *config) {

@@ -46,13 +46,9 @@ oar_status oar_server_open_group(oar_server *server, uint64_t group, const oar_g
 }
 
 static oar_status close_group(oar_server *server, uint64_t group, bool erase, int64_t timeout) {
-    uintptr_t go;
     OAR_TRY(oar_check_timeout(timeout));
     if (group <= OAR_GROUP_DEFAULT) return oar_failed(OAR_ERR_ARGUMENT, "the default group runs until the server is closed");
-    OAR_TRY(oar_server_enter_standalone(server, &go));
-    oar_status status = OAR_IN_BACKGROUND(oargo_server_close_group(go, group, erase, timeout, &task));
-    oar_handle_leave(server);
-    return status;
+    return OAR_WITH_STANDALONE(server, OAR_IN_BACKGROUND(oargo_server_close_group(go, group, erase, timeout, &task)));
 }
 
 oar_status oar_server_close_group(oar_server *server, uint64_t group, int64_t timeout) {

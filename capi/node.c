@@ -74,59 +74,39 @@ oar_status oar_parse_members(const char *list, size_t member_size, oar_member **
 oar_status oar_server_run(oar_server *server, const oar_member *members, size_t member_count, uint32_t flags) {
     OAR_ENTER();
     oar_member copies[MEMBERS_MAX];
-    uintptr_t go;
     if (flags & ~OAR_JOIN_REPLACE_DISK) return oar_failed(OAR_ERR_FLAGS, "flags (%#x) contains an unknown flag", flags);
     if (member_count == 0) return oar_failed(OAR_ERR_ARGUMENT, "members is empty: list all servers, including this one");
     OAR_TRY(copy_members(copies, members, member_count));
-    OAR_TRY(oar_server_enter_standalone(server, &go));
-    oar_status status = OAR_IN_BACKGROUND(oargo_server_run(go, copies, member_count, flags, &task));
-    oar_handle_leave(server);
-    return status;
+    return OAR_WITH_STANDALONE(server, OAR_IN_BACKGROUND(oargo_server_run(go, copies, member_count, flags, &task)));
 }
 
 oar_status oar_server_create(oar_server *server, const oar_member *members, size_t member_count) {
     OAR_ENTER();
     oar_member copies[MEMBERS_MAX];
-    uintptr_t go;
     OAR_TRY(copy_members(copies, members, member_count));
-    OAR_TRY(oar_server_enter_standalone(server, &go));
-    oar_status status = OAR_IN_BACKGROUND(oargo_server_create(go, copies, member_count, &task));
-    oar_handle_leave(server);
-    return status;
+    return OAR_WITH_STANDALONE(server, OAR_IN_BACKGROUND(oargo_server_create(go, copies, member_count, &task)));
 }
 
 oar_status oar_server_create_from_backup(oar_server *server, const char *path) {
     OAR_ENTER();
-    uintptr_t go;
     if (path == NULL) return oar_failed(OAR_ERR_ARGUMENT, "path is NULL");
-    OAR_TRY(oar_server_enter_standalone(server, &go));
-    oar_status status = OAR_IN_BACKGROUND(oargo_server_create_from_backup(go, (char *)(uintptr_t)path, &task));
-    oar_handle_leave(server);
-    return status;
+    return OAR_WITH_STANDALONE(server, OAR_IN_BACKGROUND(oargo_server_create_from_backup(go, (char *)(uintptr_t)path, &task)));
 }
 
 /* ---- Joining and leaving ---- */
 
 oar_status oar_server_join(oar_server *server, const char *servers, uint32_t flags, int64_t timeout) {
     OAR_ENTER();
-    uintptr_t go;
     if (flags & ~OAR_JOIN_REPLACE_DISK) return oar_failed(OAR_ERR_FLAGS, "flags (%#x) contains an unknown flag", flags);
     if (servers == NULL || *servers == 0) return oar_failed(OAR_ERR_ARGUMENT, "servers must contain the address of at least one member");
     OAR_TRY(oar_check_timeout(timeout));
-    OAR_TRY(oar_server_enter_standalone(server, &go));
-    oar_status status = OAR_IN_BACKGROUND(oargo_server_join(go, (char *)(uintptr_t)servers, flags, timeout, &task));
-    oar_handle_leave(server);
-    return status;
+    return OAR_WITH_STANDALONE(server, OAR_IN_BACKGROUND(oargo_server_join(go, (char *)(uintptr_t)servers, flags, timeout, &task)));
 }
 
 oar_status oar_server_leave(oar_server *server, int64_t timeout) {
     OAR_ENTER();
-    uintptr_t go;
     OAR_TRY(oar_check_timeout(timeout));
-    OAR_TRY(oar_server_enter_standalone(server, &go));
-    oar_status status = OAR_IN_BACKGROUND(oargo_server_leave(go, timeout, &task));
-    oar_handle_leave(server);
-    return status;
+    return OAR_WITH_STANDALONE(server, OAR_IN_BACKGROUND(oargo_server_leave(go, timeout, &task)));
 }
 
 /* ---- The server's client ---- */
@@ -152,43 +132,27 @@ oar_status oar_server_client(oar_server *server, const oar_client_options *optio
 
 oar_status oar_server_problems(oar_server *server, char **text) {
     OAR_ENTER();
-    uintptr_t go;
     if (text == NULL) return oar_failed(OAR_ERR_ARGUMENT, "text is NULL");
     *text = NULL;
-    OAR_TRY(oar_server_enter(server, &go));
-    oar_status status = OAR_GO(oargo_server_problems(go, text));
-    oar_handle_leave(server);
-    return status;
+    return OAR_WITH_SERVER(server, OAR_GO(oargo_server_problems(go, text)));
 }
 
 oar_status oar_server_wait_leading(oar_server *server, int64_t timeout, uint64_t *term) {
     OAR_ENTER();
-    uintptr_t go;
     if (term == NULL) return oar_failed(OAR_ERR_ARGUMENT, "term is NULL");
     *term = 0;
     OAR_TRY(oar_check_timeout(timeout));
-    OAR_TRY(oar_server_enter(server, &go));
-    oar_status status = OAR_IN_BACKGROUND(oargo_server_wait_leading(go, timeout, term, &task));
-    oar_handle_leave(server);
-    return status;
+    return OAR_WITH_SERVER(server, OAR_IN_BACKGROUND(oargo_server_wait_leading(go, timeout, term, &task)));
 }
 
 oar_status oar_server_wait_deposed(oar_server *server, uint64_t term, int64_t timeout) {
     OAR_ENTER();
-    uintptr_t go;
     if (term == 0) return oar_failed(OAR_ERR_ARGUMENT, "term is 0: pass the term from oar_server_wait_leading");
     OAR_TRY(oar_check_timeout(timeout));
-    OAR_TRY(oar_server_enter(server, &go));
-    oar_status status = OAR_IN_BACKGROUND(oargo_server_wait_deposed(go, term, timeout, &task));
-    oar_handle_leave(server);
-    return status;
+    return OAR_WITH_SERVER(server, OAR_IN_BACKGROUND(oargo_server_wait_deposed(go, term, timeout, &task)));
 }
 
 oar_status oar_client_bootstrap(oar_client *client, int64_t timeout) {
     OAR_ENTER();
-    struct oar_client_object *c;
-    OAR_TRY(oar_client_enter(client, timeout, &c));
-    oar_status status = OAR_IN_BACKGROUND(oargo_client_bootstrap(c->go, timeout, &task));
-    oar_handle_leave(client);
-    return status;
+    return OAR_WITH_CLIENT(client, timeout, OAR_IN_BACKGROUND(oargo_client_bootstrap(go, timeout, &task)));
 }

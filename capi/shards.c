@@ -51,11 +51,13 @@ static oar_status keep_set(struct oar_client_object *c, uintptr_t go, const oar_
 
 /* Creates a set, or looks it up if `create` is NULL. */
 static oar_status open_set(oar_client *client, const char *name, oar_shard_options *create, int64_t timeout, oar_shards **shards) {
-    struct oar_client_object *c;
     oar_shard_options found = {0};
     uintptr_t go = 0;
     if (name == NULL) return oar_failed(OAR_ERR_ARGUMENT, "name is NULL");
-    OAR_TRY(oar_client_enter(client, timeout, &c));
+    OAR_TRY(oar_check_timeout(timeout));
+    OAR_TRY(oar_check_may_wait());
+    struct oar_client_object *c = oar_handle_enter(client, OAR_CLIENT);
+    if (c == NULL) return OAR_ERR_HANDLE;
     oar_status status = c->parent != NULL ? oar_failed(OAR_ERR_ARGUMENT, "the client of a shard cannot open a set: use the client of its set")
                                           : OAR_IN_BACKGROUND(oargo_client_shards(c->go, (char *)(uintptr_t)name, create, timeout, &found, &go, &task));
     if (status == OAR_OK) status = keep_set(c, go, &found, shards);
@@ -173,32 +175,20 @@ oar_status oar_shard_of(const void *key, size_t key_len, uint32_t count, uint32_
 
 oar_status oar_client_list_shards_json(oar_client *client, int64_t timeout, char **json) {
     OAR_ENTER();
-    struct oar_client_object *c;
     if (json == NULL) return oar_failed(OAR_ERR_ARGUMENT, "json is NULL");
     *json = NULL;
-    OAR_TRY(oar_client_enter(client, timeout, &c));
-    oar_status status = OAR_IN_BACKGROUND(oargo_client_list_shards(c->go, timeout, json, &task));
-    oar_handle_leave(client);
-    return status;
+    return OAR_WITH_CLIENT(client, timeout, OAR_IN_BACKGROUND(oargo_client_list_shards(go, timeout, json, &task)));
 }
 
 oar_status oar_client_delete_shards(oar_client *client, const char *name, int64_t timeout) {
     OAR_ENTER();
-    struct oar_client_object *c;
     if (name == NULL) return oar_failed(OAR_ERR_ARGUMENT, "name is NULL");
-    OAR_TRY(oar_client_enter(client, timeout, &c));
-    oar_status status = OAR_IN_BACKGROUND(oargo_client_delete_shards(c->go, (char *)(uintptr_t)name, timeout, &task));
-    oar_handle_leave(client);
-    return status;
+    return OAR_WITH_CLIENT(client, timeout, OAR_IN_BACKGROUND(oargo_client_delete_shards(go, (char *)(uintptr_t)name, timeout, &task)));
 }
 
 static oar_status set_draining(oar_client *client, uint64_t server_id, bool draining, int64_t timeout) {
-    struct oar_client_object *c;
     if (server_id == 0) return oar_failed(OAR_ERR_ARGUMENT, "server_id must not be 0");
-    OAR_TRY(oar_client_enter(client, timeout, &c));
-    oar_status status = OAR_IN_BACKGROUND(oargo_client_set_draining(c->go, server_id, draining, timeout, &task));
-    oar_handle_leave(client);
-    return status;
+    return OAR_WITH_CLIENT(client, timeout, OAR_IN_BACKGROUND(oargo_client_set_draining(go, server_id, draining, timeout, &task)));
 }
 
 oar_status oar_client_drain(oar_client *client, uint64_t server_id, int64_t timeout) {
@@ -213,9 +203,5 @@ oar_status oar_client_cancel_drain(oar_client *client, uint64_t server_id, int64
 
 oar_status oar_client_balance(oar_client *client, int64_t timeout) {
     OAR_ENTER();
-    struct oar_client_object *c;
-    OAR_TRY(oar_client_enter(client, timeout, &c));
-    oar_status status = OAR_IN_BACKGROUND(oargo_client_balance(c->go, timeout, &task));
-    oar_handle_leave(client);
-    return status;
+    return OAR_WITH_CLIENT(client, timeout, OAR_IN_BACKGROUND(oargo_client_balance(go, timeout, &task)));
 }
