@@ -10,8 +10,9 @@ static oar_status copy_info_out(oar_backup_info *to, const oar_backup_info *from
     return to == NULL ? OAR_OK : oar_struct_copy_out(to, from, sizeof *from, "oar_backup_info", sizeof *from);
 }
 
-static oar_status write_backup(oar_client *client, const oar_backup_options *options, const char *path, int64_t timeout,
-                         oar_backup_info *info) {
+oar_status oar_client_backup_with(oar_client *client, const oar_backup_options *options, const char *path, int64_t timeout,
+                                  oar_backup_info *info) {
+    OAR_ENTER();
     oar_backup_options o = {0};
     oar_backup_info made = {.struct_size = sizeof made};
     OAR_TRY(copy_info_out(info, &made));
@@ -24,18 +25,12 @@ static oar_status write_backup(oar_client *client, const oar_backup_options *opt
 }
 
 oar_status oar_client_backup(oar_client *client, const char *path, int64_t timeout) {
-    OAR_ENTER();
-    return write_backup(client, NULL, path, timeout, NULL);
+    return oar_client_backup_with(client, NULL, path, timeout, NULL);
 }
 
-oar_status oar_client_backup_with(oar_client *client, const oar_backup_options *options, const char *path, int64_t timeout,
-                                  oar_backup_info *info) {
+oar_status oar_server_restore_with(oar_config *config, uint64_t server_id, const oar_restore_options *options, const char *path,
+                                   oar_backup_info *info) {
     OAR_ENTER();
-    return write_backup(client, options, path, timeout, info);
-}
-
-static oar_status restore_store(oar_config *config, uint64_t server_id, const oar_restore_options *options, const char *path,
-                          oar_backup_info *info) {
     oar_restore_options o = {0};
     oar_backup_info restored = {.struct_size = sizeof restored};
     OAR_TRY(copy_info_out(info, &restored));
@@ -50,14 +45,7 @@ static oar_status restore_store(oar_config *config, uint64_t server_id, const oa
 }
 
 oar_status oar_server_restore(oar_config *config, uint64_t server_id, const char *path) {
-    OAR_ENTER();
-    return restore_store(config, server_id, NULL, path, NULL);
-}
-
-oar_status oar_server_restore_with(oar_config *config, uint64_t server_id, const oar_restore_options *options, const char *path,
-                                   oar_backup_info *info) {
-    OAR_ENTER();
-    return restore_store(config, server_id, options, path, info);
+    return oar_server_restore_with(config, server_id, NULL, path, NULL);
 }
 
 oar_status oar_backup_machine(const oar_backup_source *source, const char *path, oar_backup_info *info) {
