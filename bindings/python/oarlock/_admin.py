@@ -49,13 +49,13 @@ class AdminCaller(Caller):
         server does not catch up; the group then keeps its previous members. If the leader cannot start the change yet,
         the call raises Busy if made on a Server, and waits if made on a Client.
         """
-        return self._request(self._change_request(changes, expected, forced), decode_membership, timeout)
+        return self._request(admin_request(_abi_admin.ORDER_CHANGE, changes, expected=expected, forced=forced), decode_membership, timeout)
 
     def change_membership_future(
         self, changes: Iterable[Change], timeout: Optional[float] = None, *, expected: Optional[int] = None, forced: bool = False
     ) -> OrderFuture:
         """Like ``change_membership``, but returns a future, whose result is a Membership."""
-        return self._request_future(self._change_request(changes, expected, forced), decode_membership, timeout)
+        return self._request_future(admin_request(_abi_admin.ORDER_CHANGE, changes, expected=expected, forced=forced), decode_membership, timeout)
 
     def cancel_membership_change(self, timeout: Optional[float] = None) -> Membership:
         """Cancels the membership change in progress. This is possible only while new servers are catching up. Does
@@ -67,13 +67,13 @@ class AdminCaller(Caller):
     ) -> MembershipPlan:
         """Performs a dry run of ``change_membership`` and returns the plan. If the leader would refuse the change, the
         plan's ``refused`` attribute gives the reason."""
-        return self._request(self._change_request(changes, expected, forced, _abi_admin.ORDER_PLAN), decode_plan, timeout)
+        return self._request(admin_request(_abi_admin.ORDER_PLAN, changes, expected=expected, forced=forced), decode_plan, timeout)
 
     def plan_membership_future(
         self, changes: Iterable[Change], timeout: Optional[float] = None, *, expected: Optional[int] = None, forced: bool = False
     ) -> OrderFuture:
         """Like ``plan_membership``, but returns a future, whose result is a MembershipPlan."""
-        return self._request_future(self._change_request(changes, expected, forced, _abi_admin.ORDER_PLAN), decode_plan, timeout)
+        return self._request_future(admin_request(_abi_admin.ORDER_PLAN, changes, expected=expected, forced=forced), decode_plan, timeout)
 
     def members(self, timeout: Optional[float] = None) -> Membership:
         """Returns the committed membership, using a linearizable read."""
@@ -129,10 +129,6 @@ class AdminCaller(Caller):
     def step_down_future(self, timeout: Optional[float] = None) -> OrderFuture:
         """Like ``step_down``, but returns a future, whose result is None."""
         return self._request_future(admin_request(_abi_admin.ORDER_STEP_DOWN), _decode_nothing, timeout)
-
-    @staticmethod
-    def _change_request(changes: Iterable[Change], expected: Optional[int], forced: bool, kind: int = _abi_admin.ORDER_CHANGE) -> AdminRequest:
-        return admin_request(kind, changes, expected=expected, forced=forced)
 
     def _request(self, request: AdminRequest, decode: Callable[[bytes], T], timeout: Optional[float]) -> T:
         forbid_on_machine_thread("waiting for a membership or leadership request")

@@ -8,7 +8,7 @@ import signal
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator
-from typing import Any, BinaryIO, Optional, cast
+from typing import Any, Optional, cast
 
 from ._errors import Error, StateMachineError
 from ._failures import MACHINE_FAILURES
@@ -17,7 +17,6 @@ from ._machine import Admitter, Declaration, Durable, DurableSyncer, Entry, Stat
 from ._status import Status
 from ._topics import NotYet, collecting
 from ._worker import (
-    SnapshotWriter,
     as_result,
     call_inspection,
     call_next_due,
@@ -29,6 +28,7 @@ from ._worker import (
     report_changed,
     report_not_yet,
     restore_from,
+    write_snapshot_to,
 )
 
 EXCEPTIONS_KEPT = 200  # A run keeps this many state machine exceptions, to attach the right one to a finding.
@@ -157,15 +157,7 @@ class Callbacks:
         return self._run_guarded(run)
 
     def _write_snapshot(self, machine: int, snapshot: int, writer: int) -> int:
-        def run() -> None:
-            stream = SnapshotWriter(writer)
-            try:
-                self._machines[machine].write_snapshot(self._captures[snapshot], cast(BinaryIO, stream))
-                stream.flush()
-            finally:
-                stream.detach()
-
-        return self._run_guarded(run)
+        return self._run_guarded(lambda: write_snapshot_to(self._machines[machine], self._captures[snapshot], writer))
 
     def _release_snapshot(self, machine: int, snapshot: int) -> None:
         self._captures.pop(snapshot, None)

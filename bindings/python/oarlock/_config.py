@@ -34,15 +34,12 @@ class Config:
     """
 
     def __init__(self) -> None:
-        self._attach(_abi.call_for_handle(_abi.library().config_new))
-
-    def _attach(self, handle: int) -> None:
-        self._handle = Handle(handle, "configuration")
+        self._handle = Handle(_abi.call_for_handle(_abi.library().config_new), "configuration")
 
     @classmethod
     def _from_handle(cls, handle: int) -> Config:
         config = cls.__new__(cls)
-        config._attach(handle)
+        config._handle = Handle(handle, "configuration")
         return config
 
     @classmethod

@@ -207,7 +207,7 @@ class _ServerCore:
         if self.handle.closed:
             return
         lib, number = _abi.library(), self.handle.number
-        self._record_stop_error(number)
+        record_stop_error(self, number)
         run_interruptibly(lambda: _abi.check(lib.server_close(number)))
         for thread in self._threads:
             if thread.ident is None or thread is threading.current_thread():
@@ -224,11 +224,6 @@ class _ServerCore:
             self.handle.closed = False
             _abi.check(status)
         _lifecycle.unregister(self)
-
-    def _record_stop_error(self, number: int) -> None:
-        status = _abi.library().server_wait_stopped(number, 0)
-        if status not in (Status.OK, Status.ERR_TIMEOUT, Status.ERR_CLOSED, Status.ERR_ORDER):
-            self.stop_error = _abi.last_failure(status, _abi.library())
 
     def close_at_exit(self) -> None:
         try:
@@ -262,6 +257,13 @@ class ServerLifecycle(Protocol):
     def start(self) -> None: ...
     def close(self) -> None: ...
     def close_in_background(self) -> None: ...
+
+
+def record_stop_error(core: ServerLifecycle, number: int) -> None:
+    """Records the error if the server stopped because of a failure."""
+    status = _abi.library().server_wait_stopped(number, 0)
+    if status not in (Status.OK, Status.ERR_TIMEOUT, Status.ERR_CLOSED, Status.ERR_ORDER):
+        core.stop_error = _abi.last_failure(status, _abi.library())
 
 
 def _wait(handle: _lifecycle.Handle, wait: Callable[[int, int], int], timeout: Optional[float]) -> None:

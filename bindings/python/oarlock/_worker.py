@@ -95,6 +95,16 @@ class SnapshotWriter(io.RawIOBase):
         self._writer = None
 
 
+def write_snapshot_to(machine: StateMachine, prepared: Any, writer: int) -> None:
+    """Has a state machine write a prepared snapshot to the library."""
+    stream = SnapshotWriter(writer)
+    try:
+        machine.write_snapshot(prepared, cast(BinaryIO, stream))
+        stream.flush()
+    finally:
+        stream.detach()
+
+
 class SnapshotReader(io.RawIOBase):
     """Reads a snapshot from the library."""
 
@@ -445,12 +455,7 @@ class Worker(threading.Thread):
         return b""
 
     def _write_snapshot(self, work: _abi.Work) -> bytes:
-        writer = SnapshotWriter(work.writer)
-        try:
-            self._machines[work.group].write_snapshot(self._captures[work.snapshot], cast(BinaryIO, writer))
-            writer.flush()
-        finally:
-            writer.detach()
+        write_snapshot_to(self._machines[work.group], self._captures[work.snapshot], work.writer)
         return b""
 
     def _release_snapshot(self, work: _abi.Work) -> bytes:

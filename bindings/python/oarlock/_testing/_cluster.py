@@ -24,8 +24,8 @@ from .._members import Member
 from .._operate import Difference
 from .._replica import Replica
 from .._report import CheckFailed
-from .._server import Server
-from .._status import ReadFrom, Status
+from .._server import Server, record_stop_error
+from .._status import ReadFrom
 from .._worker import MAIN_WORK, SNAPSHOT_WORK, Worker
 
 log = logging.getLogger("oarlock")
@@ -88,12 +88,6 @@ class _ServerRun:
 
     def close_in_background(self) -> None:
         """Does nothing, because the cluster closes its servers."""
-
-    def record_stop_error(self) -> None:
-        """Records the error if the server stopped because of a failure."""
-        status = _abi.library().server_wait_stopped(self.handle.number, 0)
-        if status not in (Status.OK, Status.ERR_TIMEOUT, Status.ERR_CLOSED, Status.ERR_ORDER):
-            self.stop_error = _abi.last_failure(status, _abi.library())
 
     def join_workers(self, join_timeout: Optional[float]) -> None:
         """Joins the threads of a closed server. One may be stuck, so each join waits at most ``join_timeout``
@@ -198,7 +192,7 @@ class _ClusterCore:
                 return
             lib, number = _abi.library(), self.handle.number
             if run is not None and not run.handle.closed:
-                run.record_stop_error()
+                record_stop_error(run, run.handle.number)
             run_interruptibly(lambda: _abi.check((lib.cluster_crash if crash else lib.cluster_stop)(number, server_id)))
             if run is not None:
                 run.join_workers(join_timeout)
