@@ -13,6 +13,7 @@ from ._status import (
     CLASS_MAYBE_COMMITTED,
     CLASS_RETRYABLE,
     Status,
+    member_or_number,
 )
 
 
@@ -26,14 +27,6 @@ class Failure(NamedTuple):
     leader: int = 0
     leader_address: str = ""
     system_error: int = 0
-
-
-def _status_or_number(number: int) -> int:
-    """Returns the Status for a number, or the number itself if it is unknown. A newer library may add statuses."""
-    try:
-        return Status(number)
-    except ValueError:
-        return number
 
 
 class Error(Exception):
@@ -62,8 +55,8 @@ class Error(Exception):
         if failure is None:
             failure = Failure(self.status, self.status, CLASS_BITS.get(Status(self.status), 0), text)
         super().__init__(text)
-        self.code = _status_or_number(failure.status)
-        self.cause = _status_or_number(failure.cause)
+        self.code = member_or_number(Status, failure.status)
+        self.cause = member_or_number(Status, failure.cause)
         self.class_bits = failure.class_bits
         self.leader = failure.leader
         self.leader_address = failure.leader_address

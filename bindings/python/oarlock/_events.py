@@ -10,7 +10,7 @@ from ._blocking import forbid_on_machine_thread, wait_in_intervals
 from ._errors import Closed, Error
 from ._ffi import _abi
 from ._lifecycle import Handle, pickling_error
-from ._status import EventKind, Role, Status
+from ._status import EventKind, Role, Status, member_or_number
 from ._stops import StopPrinter
 
 
@@ -47,19 +47,12 @@ class Event(NamedTuple):
     """For LOG: the severity, as a level of the ``logging`` module."""
 
 
-def _event_kind(number: int) -> Union[EventKind, int]:
-    try:
-        return EventKind(number)
-    except ValueError:
-        return number
-
-
 def decode_event(e: Any) -> Event:
     """Copies an event out of the C struct, which is reused for the next event."""
     role = Role(e.role) if e.kind == EventKind.ROLE and e.role <= Role.LEADER else None
     text, component = ((raw or b"").decode("utf-8", "replace") for raw in (e.text, e.component))
     level = 20 + e.level * 10 // 4 if e.kind == EventKind.LOG else 0
-    return Event(_event_kind(e.kind), e.group, e.term, e.index, e.server, role, e.dropped, e.elapsed / 1e9, text, component, level)
+    return Event(member_or_number(EventKind, e.kind), e.group, e.term, e.index, e.server, role, e.dropped, e.elapsed / 1e9, text, component, level)
 
 
 def subscribe(server: int, log_levels: Optional[str], room: int = 0) -> int:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import collections
 import decimal
 import functools
 import hashlib
@@ -17,7 +16,7 @@ from ._generator import (
 )  # fmt: skip
 from ._records import FIELDS_SET
 from ._state import VALUES, Attribute, classes_in
-from ._state_hash import Hasher, _Cycle, _hash
+from ._state_hash import Hasher
 from ._types import ANY, SCALARS, Field, Type
 
 PIECE_ITEMS = 256  # A longer container exceeds Hasher.bytes_max. It is hashed in pieces, so that its normal form never exists.
@@ -176,7 +175,6 @@ class GeneratedHasher(Hasher):
         undeclared: set[type] = set()
         self._generated_undeclared = undeclared
         self._normalizers: Callable[[type], Any] = functools.cache(lambda cls: _normalizer_of_class(root, cls, undeclared))
-        self._attribute_hashes: dict[str, set[int]] = collections.defaultdict(set)
         self._adds_attributes = _positions_agree(root)
 
     def has_met_undeclared(self) -> bool:
@@ -184,17 +182,8 @@ class GeneratedHasher(Hasher):
 
     def hash_attributes(self, state: Any, attributes: Iterable[Attribute]) -> int:
         """Includes the attributes that ``hash_fields`` has added."""
-        hashes, cyclic = self._attribute_hashes, set()
         self._adds_attributes = False
-        for owner, name, value in attributes:
-            self._open = set()
-            try:
-                if name not in cyclic:
-                    hashes[name].add(_hash([self.normalize(ANY, item, 1) for item in (None if owner is state else owner, value)]))
-            except _Cycle:
-                cyclic.add(name)
-                self.skipped.add(f"{type(owner).__name__}.{name}")
-        return _hash([(name, number) for name in sorted(hashes.keys() - cyclic) for number in sorted(hashes[name])]) or 1
+        return super().hash_attributes(state, attributes)
 
     def _shortcut(self, t: Type, value: Any, depth: int) -> Any:
         if type(value) is not t.cls:

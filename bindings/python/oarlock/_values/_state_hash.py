@@ -55,6 +55,7 @@ class Hasher:
         # Each entry has a digest, the levels of nesting below it, and the value, whose id must not be reused.
         self._digests: dict[tuple[int, Type, int], tuple[Any, int, Any]] = {}
         self._deepest = 0
+        self._attribute_hashes: dict[str, set[int]] = collections.defaultdict(set)
         self.skipped: set[str] = set()  # The fields and attributes that a hash has left out.
 
     def has_met_undeclared(self) -> bool:
@@ -75,16 +76,16 @@ class Hasher:
 
     def hash_attributes(self, state: Any, attributes: Iterable[Attribute]) -> int:
         """Returns a hash that is never 0. The fields of an attribute's owner stand for its position."""
-        hashes, cyclic = set(), set()
+        hashes, cyclic = self._attribute_hashes, set()
         for owner, name, value in attributes:
             self._open = set()
             try:
                 if name not in cyclic:
-                    hashes.add((name, _hash([self.normalize(ANY, item, 1) for item in (None if owner is state else owner, value)])))
+                    hashes[name].add(_hash([self.normalize(ANY, item, 1) for item in (None if owner is state else owner, value)]))
             except _Cycle:
                 cyclic.add(name)
                 self.skipped.add(f"{type(owner).__name__}.{name}")
-        return _hash(sorted(pair for pair in hashes if pair[0] not in cyclic)) or 1
+        return _hash([(name, number) for name in sorted(hashes.keys() - cyclic) for number in sorted(hashes[name])]) or 1
 
     def normalize(self, t: Type, value: Any, depth: int) -> Any:
         cls = type(value)
