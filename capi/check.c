@@ -88,9 +88,7 @@ static oar_status run_check(const oar_check_options *options, char **report, boo
     if (report == NULL) report = &discarded;
     *report = NULL;
     oar_check_options o;
-    struct oar_check c, previous;
-    memset(&c, 0, sizeof c);
-    memset(&previous, 0, sizeof previous);
+    struct oar_check c = {0}, previous = {0};
     OAR_TRY(oar_struct_copy_in(&o, sizeof o, options, "oar_check_options", OAR_SIZE_BEFORE(oar_check_options, previous)));
     OAR_TRY(check_options(&o));
     OAR_TRY(copy_vtable(&c, o.machine));

@@ -248,12 +248,7 @@ oar_status oar_request_start(const void *handle, enum oar_type type, const struc
 /* ---- Options ---- */
 
 struct oar_request oar_request_without_body(enum oar_op op, uint64_t group) {
-    struct oar_request r;
-    memset(&r, 0, sizeof r);
-    r.op = op;
-    r.group = group == 0 ? OAR_GROUP_DEFAULT : group;
-    r.group_named = group != 0;
-    return r;
+    return (struct oar_request){.op = op, .group = group == 0 ? OAR_GROUP_DEFAULT : group, .group_named = group != 0};
 }
 
 static oar_status propose_request(struct oar_request *r, const oar_propose_options *options, const void *command, size_t len) {
