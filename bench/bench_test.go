@@ -429,9 +429,9 @@ func TestSnapshotWatchCountsEachLaterSnapshotOnce(t *testing.T) {
 		want snapshotActivity
 	}{
 		{"0000000000000009-00000001.snapshot", snapshotActivity{}},
-		{"check_hashes.tmp", snapshotActivity{}},
+		{"seals.tmp", snapshotActivity{}},
 		{"0000000000000010-00000002.tmp", snapshotActivity{hasBegun: true}},
-		{"check_hashes", snapshotActivity{}},
+		{"seals", snapshotActivity{}},
 		{"0000000000000010-00000002.snapshot", snapshotActivity{hasFinished: true}},
 		{"other", snapshotActivity{}},
 	} {

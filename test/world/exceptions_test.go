@@ -24,7 +24,7 @@ func TestOnlySlowReportsDuringAShutdownExcuseIt(t *testing.T) {
 	syncs := []virtual.Sync{
 		syncOf(report, 0, 500),     // before the shutdown
 		syncOf(report, 1000, 1050), // on a fast disk
-		syncOf("/data/snapshots/1/check_hashes.record-new", 2000, 2500),
+		syncOf("/data/snapshots/1/seals.record-new", 2000, 2500),
 	}
 	require.Zero(t, slowReportTime(syncs, time.Second))
 	require.Equal(t, 1500*time.Millisecond, slowReportTime(append(syncs, syncOf(report, 3000, 3500)), time.Second))
