@@ -207,6 +207,9 @@ func (h *answerHold) noteCommands(first raft.Index, ps []proposal) {
 // holdsCallers reports whether a state that is not sure must serve nobody until a seal.
 func (h *answerHold) holdsCallers() bool { return h.dispute > disputeCaution }
 
+// mayGiveUp reports whether an answer waits for a seal, and would be sent without one.
+func (h *answerHold) mayGiveUp() bool { return h.dispute != disputeNone && h.dispute != disputeRefusal }
+
 // isPending reports whether a caller waits for a comparison, or is about to.
 func (h *answerHold) isPending() bool {
 	return len(h.answers) > 0 || slices.ContainsFunc(h.r.execution.jobs, (*ApplyJob).withholdsAnswers)

@@ -134,7 +134,7 @@ func (l *checkLeader) awaits(now time.Duration, round *checkRound, m raft.Member
 	switch {
 	case isHashing && (build == trust.Build || build == trust.Displaced) && r.answers.isInReach(m):
 		// A slow hash must not cost a build the trust. But a check must end before an answer stops waiting for it, or it could undo that answer.
-		return waited < checkCallTimeout && (r.answers.dispute == disputeNone || waited < r.lag.limit())
+		return waited < checkCallTimeout && (!r.answers.mayGiveUp() || waited < r.lag.limit())
 	case r.seals.isStarting && r.findings.lastOld > r.seals.own.Sure:
 		return waited < 2*r.checks.publishDelay() // After a start of all servers, the one with the newest snapshot may come last.
 	}

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/apply"
-	"github.com/oarlock/oarlock/internal/seal"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -437,7 +436,7 @@ func (s *seals) addToReport(report *wire.CheckReport, o *apply.Observation) {
 	hasSkippedLast := s.own.Sealed > s.own.Proven && !s.own.IsSure() // That seal may have refuted this state.
 	report.Abstains, report.IsAccepted = r.findings.isInDoubt() || s.enabled && hasSkippedLast, r.findings.isAccepted()
 	if !s.enabled { // It follows no trust, so any other replica knows better.
-		report.Sure = seal.NeverSure
+		report.Sure, report.SkipsSeals = 1, true
 	}
 	if s.canSeal() {
 		report.Fields = o.FieldHashes

@@ -77,12 +77,9 @@ func TrustAfter(t wire.Trust, s *wire.Seal) wire.Trust {
 	return t
 }
 
-// NeverSure is wire.CheckReport.Sure of a replica that passes no seals, because its automatic checks are off.
-const NeverSure = 1
-
 // canHaveTrust reports whether a replica has the right state, and could confirm answers.
 func canHaveTrust(r *wire.CheckReport, right *wire.CheckHash) bool {
-	return !r.Abstains && r.Sure != NeverSure && IsEqual(r, right)
+	return !r.Abstains && !r.SkipsSeals && IsEqual(r, right)
 }
 
 func (c *Check) isTrusted(build uint64) bool { return c.Trusted == 0 || c.Trusted == build }
