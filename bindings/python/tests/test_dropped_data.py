@@ -177,6 +177,9 @@ def test_the_status_names_the_items_that_an_old_backup_loses(tmp_path: Path, how
         cluster.config.write(tmp_path / "cluster.toml")
         oarlock.restore(cluster.config, 1, tmp_path / "during.backup")
     with cluster.serve(release_without_dict(version=1)) as accounts:
+        if how == "restore":
+            wait_until(lambda: "the restore has lost the data in Accounts.emails" in cluster.run("status").stdout)
+            wait_until(lambda: cluster.run("verify", "--dismiss").returncode == 0)
         wait_until(lambda: cluster.run("member", "wait").returncode == 0)
         if how == "rollback":
             assert note not in cluster.run("status").stderr

@@ -5,7 +5,7 @@ import dataclasses
 from typing import Any
 
 import pytest
-from conftest import TIMEOUT
+from conftest import TIMEOUT, wait_until
 from one_replica import start
 
 import oarlock
@@ -62,7 +62,7 @@ def test_a_new_command_repairs_a_state_whose_snapshots_fail() -> None:
             cluster.stop(1)
             cluster.set_machine(lambda: oarlock.Replica(second))
             cluster.start()
-            assert not cluster.client().upgrade(timeout=TIMEOUT).blockers
+            wait_until(lambda: not cluster.client().upgrade(timeout=TIMEOUT).blockers)
         with oarlock.connect(second, cluster.client(), timeout=TIMEOUT) as journal:
             journal.repair()
         cluster.server(1).snapshot(TIMEOUT)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Optional
@@ -84,7 +85,7 @@ def test_only_a_new_method_waits_for_the_check_of_a_new_table() -> None:
             cluster.set_machine(lambda: Slow(Second))
             cluster.stop(3)
             cluster.start(3)
-            wait_until(lambda: "state check" in str(cluster.server(1).status()["groups"][0]["upgrade"]))
+            wait_until(lambda: re.search("compar|not executed", str(cluster.server(1).status()["groups"][0]["upgrade"])))
             try:
                 result = caller.submit(shop.note, 1)
                 assert has_seen_note.wait(TIMEOUT)
