@@ -377,7 +377,7 @@ func (c *stateChecks) conclude(check *wire.CheckRequest) {
 	}
 	c.r.answers.noteCheck(check.Reports)
 	c.r.findings.shareDismissal(check.Reports)
-	c.r.seals.local.conclude(check, report)
+	c.r.seals.local.conclude(check, &own.report)
 	if c.r.findings.rejectedBuild() == 0 { // A stored quarantine would outlast the faulty build.
 		c.r.quarantine.applyVerdict(compare.VerdictFor(report, check.Reports, own.membership), check.Index)
 		c.r.quarantine.judgeSplit(check, own.membership)

@@ -302,7 +302,7 @@ func (f *sealFindings) noteDifference(p *apply.PassedSeal) {
 	}
 	switch {
 	case p.Verdict == seal.Unclear:
-		found.Kind, found.Text = findingDoubt, changed+", or its hash function has changed; "+versionAdvice+"; "+dismissAdvice
+		found.Kind, found.Text = findingDoubt, changed+": a command, an initial value or its hash function has changed; "+versionAdvice+"; "+dismissAdvice
 	case p.WasSure && r.checkLeader.isAlone():
 		found.Kind, found.Text = findingState, fmt.Sprintf("after a restart, the state differs from the seal of build %016x in %s: the commands or "+
 			"the initial state depend on something outside the log, or a snapshot is incomplete; %s", right.Build, entries, dismissAdvice)

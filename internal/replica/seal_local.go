@@ -144,7 +144,7 @@ func (l *localSeals) conclude(check *wire.CheckRequest, own *wire.CheckReport) {
 	healthy := slices.DeleteFunc(slices.Clone(check.Reports), func(p wire.CheckReport) bool {
 		return !p.Hashed || p.Abstains || p.Quarantined || p.Rejected != 0
 	})
-	old := slices.DeleteFunc(slices.Clone(healthy), func(p wire.CheckReport) bool { return p.Sure != 0 || p.Build != cmp.Or(l.peers, p.Build) })
+	old := slices.DeleteFunc(slices.Clone(healthy), func(p wire.CheckReport) bool { return !l.isOldPeer(&p, check.Reports) })
 	isEqual := func(p wire.CheckReport) bool { return seal.IsEqual(&p, &hash) }
 	right := wire.Seal{Hash: hash, Confirmed: check.Index}
 	differs := func(p wire.CheckReport) bool { return !isEqual(p) }
@@ -169,6 +169,16 @@ func (l *localSeals) conclude(check *wire.CheckRequest, own *wire.CheckReport) {
 	r.findings.trust(right.Hash.Build)
 	applier, sure := r.applier, own.Sure
 	r.seals.changeStanding(func() { applier.PassLocalSeal(&right, hash, sure) }, func() {})
+}
+
+// isOldPeer reports whether a report is from 0.11.0, and has the build that has agreed before. Such a report lacks Sure. But a leader of 0.11.0
+// drops that field from all reports, so then only its own build is known to be old.
+func (l *localSeals) isOldPeer(p *wire.CheckReport, reports []wire.CheckReport) bool {
+	isOldLeader := func(one wire.CheckReport) bool { return one.Replica.Server == l.r.leader && one.Sure == 0 }
+	if k := slices.IndexFunc(reports, isOldLeader); k >= 0 && p.Build != reports[k].Build {
+		return false
+	}
+	return p.Sure == 0 && p.Build == cmp.Or(l.peers, p.Build)
 }
 
 // provesDifference reports whether the peers of 0.11.0 have one state. Nothing is proof if replicas of one build differ, because the
