@@ -213,12 +213,13 @@ func resultRanges(a, b *wire.CheckReport, visit func(after, through raft.Index, 
 }
 
 func compareResults(p *wire.CheckPair, dismissed raft.Index, a, b *wire.CheckReport) {
+	isExplained := a.Rejected != 0 || b.Rejected != 0 // A seal has stopped that replica, and its state caused the results.
 	resultRanges(a, b, func(after, through raft.Index, equal bool) {
 		if through <= p.ResultsCompared {
 			return
 		}
 		p.ResultsCompared = through
-		if !equal && after >= dismissed { // ignore a range that could include an already dismissed difference
+		if !equal && !isExplained && after >= dismissed { // ignore a range that could include an already dismissed difference
 			widen(&p.Results, wire.CheckRange{After: after, Through: through, Latest: through})
 		}
 	})
