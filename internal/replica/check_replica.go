@@ -229,10 +229,10 @@ func (c *stateChecks) dispatch(now time.Duration) {
 		case !r.hasState() || r.replacement.call != nil:
 			own.report.Missed, own.report.Retry = "its state is being restored", true
 		case r.seals.hashedAt == index && own.request.Hash && own.request.Action != wire.CheckSave: // The entry came before the request.
-			if r.seals.hashed.Index != index {
+			if r.seals.lastHashed() != index {
 				continue
 			}
-			c.recordObservation(own, r.seals.hashed)
+			c.recordObservation(own, *r.seals.hashed)
 		case !own.request.HashSnapshot && r.seals.isSuperseded(index): // No caller waits for this report.
 			own.report.Missed, own.report.HashDeferred = "a later check has begun", true
 		case index+1 < r.nextToApply:

@@ -15,9 +15,9 @@ import (
 // localSeals takes the place of the log's seals below level 4 (design/seals.md#below-level-4).
 type localSeals struct {
 	r       *Replica
-	stored  wire.CheckHash // the last hash that 0.11.0 has stored; zero once it is compared, or if the snapshot covers it
-	decided raft.Index     // the latest check that a peer of 0.11.0 has decided
-	peers   uint64         // the build of the first such peer; one with another build may run a faulty release itself
+	stored  *wire.CheckHash // the last hash that 0.11.0 has stored; nil once it is compared, or if the snapshot covers it
+	decided raft.Index      // the latest check that a peer of 0.11.0 has decided
+	peers   uint64          // the build of the first such peer; one with another build may run a faulty release itself
 }
 
 // oldRecordName is the name of the local record that holds an oldRecord.
@@ -60,7 +60,7 @@ func (l *localSeals) load(stored *raft.State) {
 	if n := len(old.Hashes); n > 0 {
 		old.Build = cmp.Or(old.Build, old.Hashes[n-1].Build)
 		if old.Hashes[n-1].Index > max(stored.Snapshot.Index, settled) {
-			l.stored = old.Hashes[n-1]
+			l.stored = &old.Hashes[n-1]
 		}
 	}
 	r.findings.inherit(&old, settled, stored.Snapshot.Index)
@@ -102,17 +102,17 @@ func (o *oldRecord) passReportsTo(f *sealFindings) {
 	}
 }
 
-func (l *localSeals) isPending() bool { return l.stored.Index != 0 }
+func (l *localSeals) isPending() bool { return l.stored != nil }
 
 // restart follows a restore. The stored hash does not describe a state from another server.
 func (l *localSeals) restart(j *RestoreJob) {
-	if !j.atStartup || l.stored.Index <= j.restoredIndex {
-		l.stored = wire.CheckHash{}
+	if l.isPending() && (!j.atStartup || l.stored.Index <= j.restoredIndex) {
+		l.stored = nil
 	}
 }
 
 func (l *localSeals) applyLimit(limit raft.Index) raft.Index {
-	if l.stored.Index >= l.r.nextToApply {
+	if l.isPending() && l.stored.Index >= l.r.nextToApply {
 		return min(limit, l.stored.Index+1)
 	}
 	return limit
@@ -121,16 +121,16 @@ func (l *localSeals) applyLimit(limit raft.Index) raft.Index {
 // dispatch queues the comparison with the stored hash, if that belongs to the last entry in the apply queue.
 func (l *localSeals) dispatch() {
 	r, right := l.r, l.stored
-	if right.Index != r.nextToApply-1 {
+	if right == nil || right.Index != r.nextToApply-1 {
 		return
 	}
 	applier, build := r.applier, r.checks.build
 	r.hashes.addObserveJob(true, hashOnRequest, func(_ time.Duration, o apply.Observation) {
 		r.seals.changeStanding(func() {
 			if o.Hashed && o.Index == right.Index {
-				applier.PassLocalSeal(&wire.Seal{Hash: right, Confirmed: right.Index}, o.CheckHash(build), o.Sure)
+				applier.PassLocalSeal(&wire.Seal{Hash: *right, Confirmed: right.Index}, o.CheckHash(build), o.Sure)
 			}
-		}, func() { l.stored = wire.CheckHash{} })
+		}, func() { l.stored = nil })
 	})
 }
 

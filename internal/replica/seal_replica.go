@@ -18,11 +18,11 @@ type seals struct {
 	own     apply.Standing // after the last finished job
 	local   localSeals
 
-	marks    []apply.Mark      // the checks and seals of the log that may still matter
-	barrier  raft.Index        // the last check or seal that the log had at the start
-	hashedAt raft.Index        // the last check whose hash is queued or done
-	hashing  int               // the hashes of checks that are queued
-	hashed   apply.Observation // the last one that is done
+	marks    []apply.Mark       // the checks and seals of the log that may still matter
+	barrier  raft.Index         // the last check or seal that the log had at the start
+	hashedAt raft.Index         // the last check whose hash is queued or done
+	hashing  int                // the hashes of checks that are queued
+	hashed   *apply.Observation // the last one that is done
 
 	storedEnd  raft.Index // the last entry of the log when the replica started
 	firstTerm  raft.Term  // the term in which it has first appended an entry
@@ -163,10 +163,17 @@ func (s *seals) hash(purpose hashPurpose, then func(time.Duration, apply.Observa
 	s.hashedAt = s.r.nextToApply - 1
 	s.hashing++
 	s.r.hashes.addObserveJob(true, purpose, func(now time.Duration, o apply.Observation) {
-		s.hashed = o
+		s.hashed = &o
 		s.hashing--
 		then(now, o)
 	})
+}
+
+func (s *seals) lastHashed() raft.Index {
+	if s.hashed == nil {
+		return 0
+	}
+	return s.hashed.Index
 }
 
 // oldEnd returns the last entry that is older than this process.
@@ -352,7 +359,7 @@ func (s *seals) pursueWaits(now time.Duration) {
 func (s *seals) isWorkingFor(w sealWait) bool {
 	r := s.r
 	isReplaying := r.applied < max(w.index-1, s.barrier) && len(r.execution.jobs) > 0
-	return isReplaying || len(r.hashes.running) > 0 && r.checks.index < w.index && s.hashed.Index < w.index
+	return isReplaying || len(r.hashes.running) > 0 && r.checks.index < w.index && s.lastHashed() < w.index
 }
 
 // usualDuration returns how long a requested check may take if the members are well.
