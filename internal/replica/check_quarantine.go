@@ -394,7 +394,7 @@ func (q *quarantine) reportWithheldSnapshot(now time.Duration) {
 	var problem error
 	if len(waiting) > 0 {
 		problem = fmt.Errorf("the snapshot of this quarantined leader is needed by %s: start another voter that has the log, "+
-			"or run `oarlock state release %d` to continue with this server's state", compare.ServersText(waiting), r.checks.self.Server)
+			"or run `oarlock state release %d` to continue with this server's state", wire.NameServers(waiting), r.checks.self.Server)
 	}
 	r.checks.reportProblem("snapshot", problem)
 }

@@ -108,7 +108,7 @@ func (s *stateReplacement) checkReplaceable(force bool) error {
 		if len(missing) > 0 {
 			return fmt.Errorf("%w: the latest check lacks the state of %s, so it shows no majority for the leader's state: start every "+
 				"voter, run `oarlock verify`, and repeat the replacement; force it only if a voter cannot come back",
-				wire.ErrRejected, compare.ServersText(missing))
+				wire.ErrRejected, wire.NameServers(missing))
 		}
 		return fmt.Errorf("%w: no majority of the voters had the state of the leader, server %d: transfer leadership to a server with "+
 			"the right state, and force the replacement", wire.ErrRejected, r.leader)

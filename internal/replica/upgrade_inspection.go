@@ -183,7 +183,7 @@ const attributesAdvice = "an attribute that is not a field of the state has diff
 func (p *inspection) compareAttributes(own *wire.CheckReport, reports []wire.CheckReport) {
 	var problem error
 	if others := compare.WithOtherAttributes(own, reports); len(others) > 0 {
-		problem = fmt.Errorf("this server differs from %s: %s", compare.ServersText(others), attributesAdvice)
+		problem = fmt.Errorf("this server differs from %s: %s", wire.NameServers(others), attributesAdvice)
 	}
 	p.r.checks.reportProblem("attributes", problem)
 }

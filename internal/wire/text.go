@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"math"
+	"strconv"
 	"strings"
 	"unicode/utf8"
 
@@ -55,4 +56,16 @@ func NameGroups(groups []raft.GroupID) string {
 		return fmt.Sprintf("%v and %d more", groups[:groupsNamedMax], len(groups)-groupsNamedMax)
 	}
 	return fmt.Sprint(groups)
+}
+
+// NameServers returns "server 1" or "servers 1, 2, 3".
+func NameServers(ids []raft.ServerID) string {
+	numbers := make([]string, len(ids))
+	for i, id := range ids {
+		numbers[i] = strconv.FormatUint(uint64(id), 10)
+	}
+	if len(ids) == 1 {
+		return "server " + numbers[0]
+	}
+	return "servers " + strings.Join(numbers, ", ")
 }

@@ -9,8 +9,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
-	"strings"
 
 	"github.com/oarlock/oarlock/internal/seal"
 	"github.com/oarlock/oarlock/internal/wire"
@@ -388,9 +386,9 @@ func rangeOf(p wire.CheckPair, kind wire.DifferenceKind) wire.CheckRange {
 
 func sidesText(d wire.Difference) string {
 	if len(d.Others) > 0 {
-		return "between " + ServersText(d.Servers) + " and the others (" + ServersText(d.Others) + ")"
+		return "between " + wire.NameServers(d.Servers) + " and the others (" + wire.NameServers(d.Others) + ")"
 	}
-	return "between " + ServersText(d.Servers)
+	return "between " + wire.NameServers(d.Servers)
 }
 
 func (f *Findings) differenceText(d wire.Difference) string {
@@ -417,19 +415,7 @@ func (f *Findings) differenceText(d wire.Difference) string {
 func restoreDifference(servers []raft.ServerID, index raft.Index) wire.Difference {
 	return wire.Difference{Kind: wire.DifferenceRestore, Servers: servers, First: index, Last: index, Text: fmt.Sprintf(
 		"the state of %s changed when the snapshot at entry %d was restored: Snapshot or Restore loses data; do not restart "+
-			"other servers before that is fixed; afterwards, `oarlock verify --dismiss` ends this report", ServersText(servers), index)}
-}
-
-// ServersText returns "server 1" or "servers 1, 2, 3".
-func ServersText(ids []raft.ServerID) string {
-	numbers := make([]string, len(ids))
-	for i, id := range ids {
-		numbers[i] = strconv.FormatUint(uint64(id), 10)
-	}
-	if len(ids) == 1 {
-		return "server " + numbers[0]
-	}
-	return "servers " + strings.Join(numbers, ", ")
+			"other servers before that is fixed; afterwards, `oarlock verify --dismiss` ends this report", wire.NameServers(servers), index)}
 }
 
 // Result describes a check for the operator who requested it. Call Compare with the check first.
@@ -492,7 +478,7 @@ func outcomeOf(own *wire.CheckReport, reports []wire.CheckReport, differences []
 	switch {
 	case len(largest) > 1 && slices.Contains(largest, own):
 		if others := WithOtherAttributes(own, reports); len(others) > 0 {
-			return wire.OutcomeAgrees, "its fields are equal, but an attribute differs from " + ServersText(others) + "; see `oarlock status`"
+			return wire.OutcomeAgrees, "its fields are equal, but an attribute differs from " + wire.NameServers(others) + "; see `oarlock status`"
 		}
 		return wire.OutcomeAgrees, ""
 	case examined == 1:
