@@ -21,6 +21,7 @@ type catalog struct {
 	// replaced has the first entry after each forced replacement of the state. No restore executes such an entry.
 	replaced   []raft.Index
 	retentions []Object // the notes of the retention
+	revoked    []Object // the notes of revoked names
 }
 
 // span is an inclusive range of log indexes. Each index stands for the state after that entry.
@@ -44,6 +45,9 @@ func (l *listing) catalog(group raft.GroupID, unusable map[string]error) (*catal
 		o, ok := parseName(stored)
 		switch {
 		case group != 0 && isMarker(stored.Name):
+			continue
+		case parseNote(noteRevoked, stored.Name) != 0:
+			c.revoked = append(c.revoked, stored)
 			continue
 		case isNote(stored.Name):
 			if index := parseNote(noteReplaced, stored.Name); index != 0 {

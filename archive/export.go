@@ -281,6 +281,9 @@ func (r *reader) tryPrepare(ctx context.Context, at Point) (base object, info ba
 	if info, err = r.verifyFull(ctx, base); err != nil {
 		return base, info, err
 	}
+	if info.Revocations, err = r.addRevocations(ctx, info.Revocations); err != nil {
+		return base, info, err
+	}
 	chain := info.Snapshot.Chain
 	err = r.readLog(ctx, span{base.last, index}, func(p *piece, blocks []raft.Block) error {
 		if blocks[0].Chain() != chain {

@@ -44,6 +44,7 @@ type logWriter struct {
 	sealedName object
 	// replaced is the highest LogBatch.ReplayFrom within the entries read, and noted is the highest that was stored.
 	replaced, noted raft.Index
+	revocations     revocationWriter
 }
 
 // followLog keeps copying the cluster's log to the store, starting where the archive ends.
@@ -127,6 +128,7 @@ func (w *logWriter) follow(ctx context.Context) error {
 			if err := w.checkOwner(w.owner, owner{batch.Cluster, w.owner.group}); err != nil {
 				return err
 			}
+			readErr = w.revocations.add(batch.Revocations)
 			w.add(batch)
 		}
 		if ctx.Err() != nil {
@@ -226,7 +228,7 @@ func (w *logWriter) isDue() bool {
 	if len(w.pending.blocks) == 0 {
 		period = w.period(shardIdleIntervals, idleIntervals)
 	}
-	return w.bytes >= pieceBytes || w.flushed.IsZero() || w.noted < w.replaced || time.Since(w.flushed) >= period
+	return w.bytes >= pieceBytes || w.flushed.IsZero() || w.noted < w.replaced || w.revocations.isDue() || time.Since(w.flushed) >= period
 }
 
 // flush stores the pending piece as a tail.
@@ -237,6 +239,9 @@ func (w *logWriter) flush(ctx context.Context) error {
 			return err
 		}
 		w.noted = w.replaced
+	}
+	if err := w.revocations.flush(ctx, w.store); err != nil {
+		return err
 	}
 	if w.sealed == nil {
 		p.fullDue, p.others = w.load().fullDue, w.progress.endsFor(w.owner.group)

@@ -87,11 +87,12 @@ func parseName(stored Object) (object, bool) {
 // formatTime formats a time so that `--until` accepts it.
 func formatTime(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.999Z07:00") }
 
-// A note is an empty object whose name is one of these prefixes and a number. Release 0.3.0 ignores notes, unless the store
+// A note is a small object whose name is one of these prefixes and a number. Release 0.3.0 ignores notes, unless the store
 // has nothing else.
 const (
 	noteReplaced  = "replaced."  // a client.LogBatch.ReplayFrom
 	noteRetention = "retention." // in milliseconds; it applies to all groups, and has no group's prefix
+	noteRevoked   = "revoked."   // the digest of the object, which is not empty; see revocations.go
 )
 
 func noteName(prefix string, value uint64) string { return prefix + strconv.FormatUint(value, 10) }
@@ -107,7 +108,7 @@ func parseNote(prefix, name string) uint64 {
 }
 
 func isNote(name string) bool {
-	return parseNote(noteReplaced, name) != 0 || parseNote(noteRetention, name) != 0
+	return parseNote(noteReplaced, name) != 0 || parseNote(noteRetention, name) != 0 || parseNote(noteRevoked, name) != 0
 }
 
 func putNote(ctx context.Context, store Store, prefix string, value uint64) error {

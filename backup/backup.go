@@ -36,6 +36,8 @@ type Info struct {
 	// Moments links log indexes to wall times, in log order. It is set only if the backup includes log entries. See
 	// IndexAt.
 	Moments []Moment
+	// Revocations is the encoded list of the cluster's revoked names, which a restore puts into force. Only the default group has it.
+	Revocations []byte `json:"-" msgpack:"-"`
 	// Bytes is the size of the backup. It is set once the backup has been completely written or read.
 	Bytes int64
 	// Parts is set only for a backup set, and describes its groups in ascending order. The fields above, except Bytes,
@@ -115,6 +117,7 @@ type descriptionFrame struct {
 	Last        uint64     `msgpack:"last"`
 	Times       [][2]int64 `msgpack:"times,omitempty"`   // index, and nanoseconds since 1970, UTC
 	Moments     []byte     `msgpack:"moments,omitempty"` // see EncodeMoments; if it is set, Times is ignored
+	Revocations []byte     `msgpack:"revocations,omitempty"`
 	Padding     []byte     `msgpack:"padding,omitempty"` // fills the space that CreateFileFromState has reserved
 }
 
@@ -130,7 +133,7 @@ func (i Info) description() descriptionFrame {
 	return descriptionFrame{
 		Cluster: i.Cluster[:], Server: uint64(i.Server), Taken: i.Taken.UnixNano(), Application: i.Application,
 		Version: i.Version, Snapshot: wire.AppendSnapshotMeta(nil, i.Snapshot), Last: uint64(i.Last),
-		Times: times, Moments: moments, Unnamed: i.Unnamed, History: i.History,
+		Times: times, Moments: moments, Unnamed: i.Unnamed, History: i.History, Revocations: i.Revocations,
 	}
 }
 
@@ -156,6 +159,6 @@ func decodeInfo(body []byte) (Info, error) {
 	return Info{
 		Cluster: raft.ClusterID(d.Cluster), Server: raft.ServerID(d.Server), Taken: time.Unix(0, d.Taken).UTC(),
 		Application: d.Application, Version: d.Version, Snapshot: snapshot, Last: last, Moments: moments,
-		Unnamed: d.Unnamed, History: d.History,
+		Unnamed: d.Unnamed, History: d.History, Revocations: d.Revocations,
 	}, nil
 }

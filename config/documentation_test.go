@@ -31,7 +31,7 @@ var tableDocs = map[string]string{
 		"`uncommitted_bytes_max`. Blocks and frames need a little extra room for headers.",
 	"tls": "Set either all three keys or none. See [secrets and certificates](../operate/secrets.md).",
 	"rights": "These lists [grant access](../operate/secrets.md#limit-what-clients-may-do) to clients by the names of their tokens or\n" +
-		"certificates. **Without this table, every client has full access.** With it, a client that is not listed can do nothing.\n" +
+		"certificates. Without this table, the kind of the credential decides. With it, a client that is not listed can do nothing.\n" +
 		"`\"*\"` matches all clients. The secret and the servers' certificates always have full access.\n\n" +
 		"A name must match one of a certificate's subject alternative names in full. The common name counts only if there are none.\n" +
 		"`openssl x509 -in FILE -noout -subject -ext subjectAltName` shows the names.",

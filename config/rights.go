@@ -10,8 +10,9 @@ import (
 )
 
 // Rights grants permissions to clients, which are identified by the names in their certificates. It corresponds to the
-// [rights] table. Write includes Read, and Admin includes everything. With the zero value, every client has full access.
-// Otherwise unlisted clients have no access, and at least one must be listed. A server's certificate has full access.
+// [rights] table. Write includes Read, and Admin includes everything. With the zero value, every client has full access,
+// except that a token without --admin only reads and writes. Otherwise unlisted clients have no access, and at least one
+// must be listed. A server's certificate has full access.
 type Rights struct {
 	Read  []string
 	Write []string
@@ -48,7 +49,7 @@ func (r Rights) clone() Rights {
 	return Rights{Read: slices.Clone(r.Read), Write: slices.Clone(r.Write), Admin: slices.Clone(r.Admin), Feed: slices.Clone(r.Feed)}
 }
 
-// authorizer returns the Authorizer that enforces the [rights] table, or nil if every client has full access.
+// authorizer returns the Authorizer that enforces the [rights] table, or nil if there is none.
 func (c *Config) authorizer() server.Authorizer {
 	if !c.Rights.Limited() {
 		return nil
@@ -62,7 +63,7 @@ func (c *Config) checkRights() []error {
 	var found []error
 	if c.Rights.isSet() && !c.Rights.Limited() {
 		found = append(found, c.invalid("rights", "lists no client; list at least one, or remove the table and its keys to "+
-			"give every client full access"))
+			"let each client's token or certificate decide"))
 	}
 	owners := make(map[string]string)
 	for _, list := range []struct {

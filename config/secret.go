@@ -77,6 +77,8 @@ func (c *Config) describeSecret(s *node.Spec) {
 	}
 	if a, ok := s.Server.Clients.Authorizer.(*certs.Authorizer); ok {
 		a.Secret = s.Secret
+	} else if s.Secret != nil {
+		s.Server.Clients.Authorizer = &certs.Authorizer{Cluster: c.Cluster, Secret: s.Secret}
 	}
 	s.Refusal = cmp.Or(c.checkProtection(s.Secret != nil), asError(s.Secret.RefuseToken()))
 }

@@ -27,7 +27,7 @@ func TestStartRefusesWhatNoSecretProtects(t *testing.T) {
 	line := secret.New()
 	servers, err := secret.Parse(line, "")
 	require.NoError(t, err)
-	token, err := servers.Token("app")
+	token, err := servers.Token("app", secret.Limited)
 	require.NoError(t, err)
 	public := strings.Replace(threeMemberFile, "127.0.0.1:7102", "10.1.2.3:7102", 1)
 	with := func(key string) string { return strings.Replace(public, "[timing]", key+"\n[timing]", 1) }

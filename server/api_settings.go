@@ -92,9 +92,8 @@ func (s *Server) compareSettings(leader raft.ServerID, own, theirs map[string]st
 		switch value, known := theirs[key]; {
 		case !known || value == own[key]:
 		case key == revokedKey:
-			revoked = fmt.Errorf("the revocations differ from those of server %d (here %s, there %s), so a revoked key may "+
-				"still open a server; merge the servers' lists, and copy the result to every server: with a secret, the file `revoked` "+
-				"in the data directory, and with certificates, the .revoked file", leader, own[key], value)
+			revoked = fmt.Errorf("the revocations differ from those of server %d (here %s, there %s), so a server's revoked key "+
+				"may still open another server; merge the servers' .revoked files, and copy the result to every server", leader, own[key], value)
 		case key == authoritiesKey:
 			authorities = fmt.Errorf("the authorities differ from those of server %d (here %s, there %s), so a client's access "+
 				"depends on the server that it reaches; give all servers the same file for tls.authorities", leader, own[key], value)

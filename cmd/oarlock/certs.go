@@ -185,6 +185,7 @@ func revokeCertificates(c *cobra.Command, dir string, names []string) error {
 				"add their common name to %s", issued.File, ca.Path(authority.RevokedFile)))
 		}
 	}
-	fmt.Fprintf(stdout, "copy %s to every server; --renew issues a new certificate for the same name\n", ca.Path(authority.RevokedFile))
+	fmt.Fprintf(stdout, "copy %s to every server, or pass a client's serial numbers to `oarlock revoke`; --renew issues a new "+
+		"certificate for the same name\n", ca.Path(authority.RevokedFile))
 	return withCode(exitNoResult, incomplete)
 }

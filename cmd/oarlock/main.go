@@ -70,7 +70,7 @@ func newRoot() *cobra.Command {
 	addTask("Start servers", withTimeout(newInit()), newJoin(), newSecret(), newNode(), newBootstrap(), newCluster(), newCerts(), newDemo())
 	addTask("Use the key-value store", newKV(), newLock())
 	addTask("Check a cluster", newStatus(), newRows(), newVerify(), newLog(), newVersion())
-	addTask("Maintain a cluster", newMember(), newLeader(), newUpgrade(), newSnapshot())
+	addTask("Maintain a cluster", newMember(), newLeader(), newUpgrade(), newSnapshot(), newRevoke())
 	addTask("Manage shards", newShards(), newGroup(), newBalance())
 	addTask("Keep copies of the data", withTimeout(newBackup()), newArchive())
 	addTask("Get data back", withTimeout(newRollback()), withTimeout(newRecover()), newRepair(), newState())

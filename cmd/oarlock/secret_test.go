@@ -42,8 +42,8 @@ func (h holder) run(args ...string) commandResult {
 	return oarlockWith(h.t, []string{h.variable()}, args...)
 }
 
-func (h holder) token(name string) holder {
-	return holder{h.t, strings.TrimSpace(h.run("secret", "--client", name).succeeds(h.t))}
+func (h holder) token(name string, flags ...string) holder {
+	return holder{h.t, strings.TrimSpace(h.run(append([]string{"secret", "--client", name}, flags...)...).succeeds(h.t))}
 }
 
 func (h holder) start(args ...string) *testNode {
@@ -59,6 +59,7 @@ func TestServerOnANetworkStartsNeitherWithoutTheSecretNorWithAToken(t *testing.T
 	token.run("secret", "--client", "admin").fails(t, exitUsage, "cannot stand in for the secret")
 	holder{t, "password"}.run("node", path, "1").fails(t, exitServerConfig, "cannot be a password")
 	oarlock(t, "secret", "--client", "app").fails(t, exitUsage, "needs the servers' secret")
+	oarlock(t, "secret", "--admin").fails(t, exitUsage, "needs --client")
 }
 
 func TestSecretMakesItsOutputFilePrivate(t *testing.T) {
@@ -118,15 +119,8 @@ func TestCommandsNameTheCauseOfARefusal(t *testing.T) {
 		return fmt.Sprint(err)
 	}
 	testcluster.Wait(t, "a connection", func() bool { return members() == "<nil>" })
-	revoke := func(id int) {
-		require.NoError(t, os.WriteFile(filepath.Join(c.data(id), "revoked"), []byte(app.line+"\n"), 0o600))
-	}
 	const revoked = "the token is probably revoked"
-	revoke(1)
-	testcluster.Wait(t, "the note", func() bool {
-		return strings.Contains(servers.run("status", address).stderr, "with a secret, the file `revoked`")
-	})
-	revoke(2)
+	require.Equal(t, "revoked app on servers 1, 2\n", servers.run("revoke", "-c", address, app.line).succeeds(t))
 	app.run("member", "wait", address).fails(t, exitFailed, revoked, `"app"`)
 	testcluster.Wait(t, "the refusal", func() bool { return strings.Contains(members(), revoked) })
 	for _, command := range [][]string{{"bootstrap"}, {"member", "list"}, {"status"}, {"kv", "get", "k", "--timeout", "1s", "-c"}} {
@@ -149,7 +143,7 @@ func TestSecretAppearsInNoOutputAndNoFile(t *testing.T) {
 	c, servers := newListCluster(t, "shop", 1), newHolder(t)
 	address, joined := c.members[len("1@"):], filepath.Join(c.dir, "joined.toml")
 	nodes := []*testNode{servers.start(c.args(1, "--set", "archive.directory="+filepath.Join(c.dir, "archive"))...)}
-	admin := servers.token("admin")
+	admin := servers.token("admin", "--admin")
 	seen := make(map[string]string)
 	run := func(args ...string) {
 		result := admin.run(args...)
@@ -228,8 +222,8 @@ func TestPlainServersOfTheLastReleaseReachTheSecretAndRotateItWithoutAFailedWrit
 		old, fresh := newHolder(t), newHolder(t)
 		restartAll(binary, old, old, true)
 		require.Contains(t, old.run("status", m.path).stdout, "cluster.insecure still lets anyone connect")
-		moveClients(old.token("app"))
-		restartAll(m.old, old, old, false) // The two releases share the secret, and the release admits the current token.
+		moveClients(old.token("app", "--admin"))
+		restartAll(m.old, old, old, false) // The two releases share the secret, and the release admits an admin token.
 		require.NotContains(t, old.run("status", m.path).succeeds(t), "insecure")
 		require.NotZero(t, oarlock(t, "kv", "get", "-c", m.path, "k", "--timeout", "300ms").code)
 
@@ -241,7 +235,7 @@ func TestPlainServersOfTheLastReleaseReachTheSecretAndRotateItWithoutAFailedWrit
 	})
 }
 
-func TestTokenThatIsRevokedBesideTheSecretStaysRevokedAfterARestore(t *testing.T) {
+func TestRestoreKeepsTheRevocationsOfTheBackupAndThoseBesideTheSecret(t *testing.T) {
 	slowtest.Mark(t)
 	t.Parallel()
 	c, servers, dir := newListCluster(t, "shop", 1), newHolder(t), t.TempDir()
@@ -261,18 +255,15 @@ func TestTokenThatIsRevokedBesideTheSecretStaysRevokedAfterARestore(t *testing.T
 		require.NoError(t, os.WriteFile(filepath.Join(c.data(1), "restore.backup"), content, 0o600))
 		return start()
 	}
-	const reminder = "no token is revoked"
 	server := start()
+	servers.run("revoke", "-c", c.address(1), "early").succeeds(t)
 	servers.run("backup", c.address(1), backupFile).succeeds(t)
-	require.NoError(t, os.WriteFile(secretFile+".revoked", []byte("leaked\n"), 0o600))
+	require.NoError(t, os.WriteFile(secretFile+".revoked", []byte("late\n"), 0o600))
 
-	server = restore(server)
-	refusal := servers.token("leaked").run("kv", "put", "-c", c.address(1), "k", "v")
-	refusal.fails(t, exitNoResult, "the token is probably revoked")
-	servers.token("app").run("kv", "put", "-c", c.address(1), "k", "v").succeeds(t)
-	require.NotContains(t, servers.run("member", "wait", c.address(1)).stderr, reminder)
-
-	require.NoError(t, os.Remove(secretFile+".revoked"))
 	restore(server)
-	require.Contains(t, servers.run("member", "wait", c.address(1)).stderr, reminder)
+	for _, name := range []string{"early", "late"} {
+		servers.token(name).run("kv", "put", "-c", c.address(1), "k", "v", "--timeout", "1s").fails(t, exitNoResult, "the token is probably revoked")
+	}
+	servers.token("app").run("kv", "put", "-c", c.address(1), "k", "v").succeeds(t)
+	require.Contains(t, servers.run("member", "wait", c.address(1)).stderr, "check `oarlock revoke`")
 }

@@ -11,6 +11,7 @@ import (
 	"sync"
 
 	"github.com/oarlock/oarlock/internal/node/certs"
+	"github.com/oarlock/oarlock/internal/revocation"
 	"github.com/oarlock/oarlock/internal/system/sockuser"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -19,6 +20,7 @@ import (
 // access has the rules for connections that hold without any [rights] (design/operations.md#other-users, #removed-servers).
 type access struct {
 	files       *certs.Files // nil without credentials
+	revoked     *revocation.Keeper
 	ownUserOnly bool
 	logger      *slog.Logger
 	warned      sync.Once
@@ -26,7 +28,7 @@ type access struct {
 }
 
 func (s *Server) newAccess(files *certs.Files) *access {
-	return &access{files: files, ownUserOnly: files == nil && !s.spec.Insecure && s.spec.usesSockets(), logger: s.logger}
+	return &access{files: files, revoked: s.revoked, ownUserOnly: files == nil && !s.spec.Insecure && s.spec.usesSockets(), logger: s.logger}
 }
 
 // usesSockets reports whether the member's connections belong to the kernel, and not to a Network of the program.
@@ -147,13 +149,10 @@ func isPartOfJoin(key raft.ServerID, method wire.Method, group raft.GroupID, cha
 	return false
 }
 
-// Revocations returns the valid lines of this server's revocations. ok is false if it has no credentials.
-func (a *access) Revocations() (lines []string, ok bool) {
+// Revocations returns the server's list of revoked names, and the credentials that it applies to. Those may be nil.
+func (a *access) Revocations() (*revocation.Keeper, revocation.Credentials) {
 	if a.files == nil {
-		return nil, false
+		return a.revoked, nil
 	}
-	return a.files.Revocations(), true
+	return a.revoked, a.files.Revocations()
 }
-
-// InheritRevocations adds the Revocations of another server to those of this one.
-func (a *access) InheritRevocations(lines []string) error { return a.files.InheritRevocations(lines) }

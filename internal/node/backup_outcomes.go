@@ -128,13 +128,12 @@ func (s *Server) isRecentlyRestored() bool {
 	return status.LastBackup.IsZero()
 }
 
-// describeRestore reminds of the revoked tokens, because no backup has them. The server cannot know whether there were any.
+// describeRestore reminds of revocations, because the server cannot know those that came after the backup.
 func (s *Server) describeRestore() string {
-	if s.spec.Secret == nil || len(s.transport.files.Revocations()) > 0 {
+	if s.certificates == nil {
 		return s.backups.restored
 	}
-	return fmt.Sprintf("%s; no token is revoked, so if the old cluster had a file `%s`, copy it into each data directory",
-		s.backups.restored, datadir.RevokedName)
+	return s.backups.restored + "; if you have revoked a client since then, check `oarlock revoke`"
 }
 
 func (s *Server) describeBackups() (reports []string, source string) {

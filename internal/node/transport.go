@@ -60,6 +60,7 @@ func (s *Server) openTransport(log persistentlog.PersistentLog, logger *slog.Log
 		return nil, err
 	}
 	if files != nil {
+		files.Share(s.revoked)
 		s.certificates = &certs.Watcher{Files: files, Logger: s.logger}
 	}
 	settings, onePort := files.ForServers(), spec.Self.ClientAddress == spec.Self.Address
@@ -114,7 +115,7 @@ func (s *Server) openTransport(log persistentlog.PersistentLog, logger *slog.Log
 // TLSNotes returns the part of server.Status.Notes that concerns the TLS files.
 func (t *watchedTransport) TLSNotes() []string { return t.files.Notes() }
 
-// TLSDigests returns what the server compares with other servers. Without TLS, both are empty.
+// TLSDigests returns what the server compares with other servers. Without certificates, both are empty.
 func (t *watchedTransport) TLSDigests() (revoked, authorities string) {
 	if t.files == nil {
 		return "", ""

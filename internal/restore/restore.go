@@ -15,6 +15,7 @@ import (
 	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/appname"
 	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/revocation"
 	"github.com/oarlock/oarlock/internal/system/chans"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
@@ -170,7 +171,7 @@ func (w *Writer) restore(from *backup.Reader) error {
 	return w.writeLog(from)
 }
 
-// writeRecords records in the store which application the backup belongs to, and that the group was restored.
+// writeRecords records in the store which application the backup belongs to, its revoked names, and that the group was restored.
 func writeRecords(store persistentlog.Snapshots, from backup.Info) error {
 	group := from.Snapshot.Group
 	if from.Application != "" || from.Unnamed {
@@ -179,10 +180,16 @@ func writeRecords(store persistentlog.Snapshots, from backup.Info) error {
 			return err
 		}
 	}
-	if records, ok := store.(persistentlog.Records); ok {
-		return records.WriteRecord(group, RecordName, nil)
+	records, ok := store.(persistentlog.Records)
+	if !ok {
+		return nil
 	}
-	return nil
+	if group == raft.DefaultGroup {
+		if err := revocation.Restore(records, from.Revocations); err != nil {
+			return err
+		}
+	}
+	return records.WriteRecord(group, RecordName, nil)
 }
 
 // writeSnapshot writes the snapshot, with this server as the only member.

@@ -10,6 +10,7 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/appname"
+	"github.com/oarlock/oarlock/internal/revocation"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -43,7 +44,7 @@ func Salvage(
 	if loaded.Birth.Complete {
 		info.History = wire.HistoryText(wire.HistoryOf(loaded.Birth))
 	}
-	if err := NameBackup(&info, snapshots); err != nil {
+	if err := DescribeBackup(&info, nil, snapshots); err != nil {
 		return info, err
 	}
 	w, err := backup.NewWriter(to, info)
@@ -104,9 +105,19 @@ func EmptyState(group raft.GroupID, bootstrap raft.Birth) raft.SnapshotMeta {
 	return raft.SnapshotMeta{Group: group, Membership: bootstrap.Membership, Limits: bootstrap.Limits}
 }
 
-// NameBackup copies the application that the first of the stores records into the description of a stopped server's backup.
-// A damaged record must not prevent a recovery, so it counts as missing.
-func NameBackup(info *backup.Info, stores ...persistentlog.Snapshots) error {
+// DescribeBackup completes the description of a stopped server's backup with the application that the first of the stores
+// records, and with the names that any of them or revoked has. A damaged record must not prevent a recovery, so it counts as missing.
+func DescribeBackup(info *backup.Info, revoked revocation.List, stores ...persistentlog.Snapshots) error {
+	for _, store := range stores {
+		if records, ok := store.(persistentlog.Records); ok && info.Snapshot.Group == raft.DefaultGroup {
+			list, err := revocation.Read(records)
+			if err != nil && !errors.Is(err, persistentlog.ErrDamaged) {
+				return err
+			}
+			revoked = revoked.Merge(list)
+			info.Revocations = revoked.Encode()
+		}
+	}
 	for _, store := range stores {
 		switch record, err := appname.Read(store, info.Snapshot.Group); {
 		case record != nil:

@@ -60,8 +60,8 @@ func (t Text) LogValue() slog.Value { return slog.StringValue(fmt.Sprint(t)) }
 type Secret struct {
 	values []value
 	source string // where the text comes from, for errors
-	// revoked is the path of the list of revoked names beside the secret's file. It is "" if the text is not from a file.
-	revoked string
+	// path is that of the secret's file, and revoked that of the revoked names beside it. Both are "" if the text is not from a file.
+	path, revoked string
 }
 
 // value is one secret or one token.
@@ -101,19 +101,23 @@ func decode(text string, size int) (head string, payload []byte, intact bool) {
 // Parse accepts only text from New or Token: whoever connects sees the public key, and could guess a password offline. source
 // names the origin of the text. No error quotes the text.
 func Parse(text, source string) (*Secret, error) {
-	words := strings.FieldsFunc(text, func(r rune) bool { return unicode.IsSpace(r) || strings.ContainsRune(`,"'`, r) })
 	s := &Secret{source: source}
-	for _, word := range words {
-		v, intact := parseValue(word)
-		if !intact {
-			return nil, fmt.Errorf("%s is cut, changed or not a secret; it must be a whole line from `oarlock secret`, "+
-				"and cannot be a password", source)
+	lines := strings.Split(strings.TrimRight(text, "\r\n"), "\n")
+	for i, line := range lines {
+		where := source
+		if len(lines) > 1 {
+			where = fmt.Sprintf("line %d of %s", i+1, source)
 		}
-		var err error
-		if v.certificate, err = v.sign(nil); err != nil {
-			return nil, fmt.Errorf("%s: %w", source, err)
+		if joinedComment.MatchString(line) {
+			return nil, fmt.Errorf("%s has a secret at the end of a comment; put a line break before that secret", where)
 		}
-		s.values = append(s.values, v)
+		lines[i], _, _ = strings.Cut(line, "#")
+		if err := s.parseLine(lines[i], where); err != nil {
+			return nil, err
+		}
+	}
+	if len(s.values) > 0 && slices.ContainsFunc(strings.Split(strings.Join(lines, " "), ","), isBlank) {
+		return nil, fmt.Errorf("%s has nothing on one side of a comma; give both the new and the old value, or remove the comma", source)
 	}
 	switch count := len(s.values); {
 	case count == 0:
@@ -124,6 +128,33 @@ func Parse(text, source string) (*Secret, error) {
 		return nil, fmt.Errorf("%s has a secret and a token; give a server only secrets, and a client only tokens", source)
 	}
 	return s, nil
+}
+
+var (
+	// valueStart matches the beginning of a value, which follows another at once if that one's file lacked its last line break.
+	valueStart = regexp.MustCompile(secretPrefix + `|` + tokenPrefix)
+	// joinedComment matches a value that has followed a comment in the same way.
+	joinedComment = regexp.MustCompile(`#.*[^\s#,"'](` + valueStart.String() + `)[\w.@-]{40}`)
+)
+
+func isSeparator(r rune) bool { return unicode.IsSpace(r) || strings.ContainsRune(`,"'`, r) }
+
+func isBlank(text string) bool { return strings.TrimFunc(text, isSeparator) == "" }
+
+// parseLine adds the values in a line without a comment.
+func (s *Secret) parseLine(line, where string) (err error) {
+	for word := range strings.FieldsFuncSeq(valueStart.ReplaceAllString(line, " $0"), isSeparator) {
+		v, intact := parseValue(word)
+		if !intact {
+			return fmt.Errorf("%s is cut, changed or not a secret; it must be a whole line from `oarlock secret`, "+
+				"and cannot be a password", where)
+		}
+		if v.certificate, err = v.sign(nil); err != nil {
+			return fmt.Errorf("%s: %w", where, err)
+		}
+		s.values = append(s.values, v)
+	}
+	return nil
 }
 
 func parseValue(text string) (_ value, intact bool) {
@@ -153,7 +184,18 @@ func publicOf(key ed25519.PrivateKey) ed25519.PublicKey {
 
 func (v value) isToken() bool { return v.root == nil }
 
-func (v value) clientKey(name string) ed25519.PrivateKey { return derive(v.root, "client "+name) }
+// A Kind is the kind of a token. Only the servers can tell it, because only the derivation of the key differs.
+type Kind string
+
+// The kinds of tokens. Their values are part of the derivation.
+const (
+	Limited Kind = "writer" // reads and writes
+	Admin   Kind = "client" // has every right
+)
+
+func (v value) clientKey(name string, kind Kind) ed25519.PrivateKey {
+	return derive(v.root, string(kind)+" "+name)
+}
 
 // id names the secret in public. A secret and its tokens have the same id.
 func (v value) id() string {
@@ -181,7 +223,7 @@ func (s *Secret) RefuseToken() error {
 }
 
 // Token returns the text with which the named client connects. It has one token for each secret.
-func (s *Secret) Token(name string) (string, error) {
+func (s *Secret) Token(name string, kind Kind) (string, error) {
 	if err := s.RefuseToken(); err != nil {
 		return "", err
 	}
@@ -191,7 +233,7 @@ func (s *Secret) Token(name string) (string, error) {
 	}
 	var tokens []string
 	for _, v := range s.values {
-		tokens = append(tokens, encode(tokenPrefix+name+"-", slices.Concat(v.clientKey(name).Seed(), []byte(v.servers))))
+		tokens = append(tokens, encode(tokenPrefix+name+"-", slices.Concat(v.clientKey(name, kind).Seed(), []byte(v.servers))))
 	}
 	return strings.Join(tokens, ","), nil
 }

@@ -27,7 +27,7 @@ func parse(t *testing.T, text string) *Secret {
 
 func tokenOf(t *testing.T, s *Secret, name string) string {
 	t.Helper()
-	token, err := s.Token(name)
+	token, err := s.Token(name, Admin)
 	require.NoError(t, err)
 	return token
 }
@@ -39,6 +39,40 @@ func TestFormatsAndDerivedKeysNeverChange(t *testing.T) {
 	const token = "oarlock-token-shop-1-lcMB-lNTc0Fi428sUpTswekNhTxluRdEliLbYR7OdzjC856BN6CBIFnUtMiepjwXVRUdYa-kA5OTga5gtfbC4p_O1Tk"
 	require.Equal(t, token, tokenOf(t, s, "shop-1"))
 	require.Equal(t, s.IDs(), parse(t, token).IDs())
+	limited, err := s.Token("shop-1", Limited)
+	require.NoError(t, err)
+	require.Equal(t, "oarlock-token-shop-1-YAYTPYkZl_O2l-47K-e-bKpPFq9no7gBmExJaG_C9mzC856BN6CBIFnUtMiepjwXVRUdYa-kA5OTga5gtfbC4rwbEvI", limited)
+}
+
+func TestTextAsPeopleSaveItGivesItsValuesOrNamesTheMistake(t *testing.T) {
+	fresh, old := New(), New()
+	want := parse(t, fresh+","+old).IDs()
+	for _, text := range []string{
+		fresh + old + "\n", "# made in May, by hand\r\n" + fresh + " # new\r\n" + old, fresh + ",\n" + old, fresh + "\n# " + New() + "\n" + old,
+	} {
+		require.Equal(t, want, parse(t, text).IDs())
+	}
+	for text, reason := range map[string]string{
+		fresh + ",": "one side of a comma", " ," + old + "\n": "one side of a comma", `"` + fresh + `",""`: "one side of a comma",
+		fresh + " # new" + old: "put a line break", fresh + "\nold:\n" + old: "line 2 of the text", "# none yet\n": "is empty",
+	} {
+		_, err := Parse(text, "the text")
+		require.ErrorContains(t, err, reason)
+	}
+}
+
+func TestChangedFileIsNoticedButADeletedOneIsNot(t *testing.T) {
+	path, line := filepath.Join(t.TempDir(), "secret"), New()
+	require.NoError(t, os.WriteFile(path, []byte(line), 0o600))
+	s, err := FromFile(path, "the test")
+	require.NoError(t, err)
+	for content, note := range map[string]string{"# same\n" + line: "^$", New() + "\n" + line: "still uses the old secret", line[:20]: "could not start"} {
+		require.NoError(t, os.WriteFile(path, []byte(content), 0o600))
+		require.Regexp(t, note, s.DescribeChange())
+	}
+	require.NoError(t, os.Remove(path))
+	require.Empty(t, s.DescribeChange())
+	require.Empty(t, parse(t, line).DescribeChange())
 }
 
 func TestEveryCutOrChangedLineIsRefusedWithoutQuotingIt(t *testing.T) {
@@ -62,10 +96,10 @@ func TestEveryCutOrChangedLineIsRefusedWithoutQuotingIt(t *testing.T) {
 func TestTokenNeedsTheSecretAndAPlainName(t *testing.T) {
 	s := parse(t, New())
 	for _, name := range []string{"", "*", "a,b", "a b", "#a", "-a", "a\n", "é", serversName, strings.Repeat("a", 65), New()} {
-		_, err := s.Token(name)
+		_, err := s.Token(name, Limited)
 		require.ErrorContains(t, err, "a client's name", name)
 	}
-	_, err := parse(t, tokenOf(t, s, "app")).Token("admin")
+	_, err := parse(t, tokenOf(t, s, "app")).Token("admin", Admin)
 	require.ErrorIs(t, err, ErrToken)
 }
 

@@ -3,6 +3,7 @@ package secret
 import (
 	"fmt"
 	"os"
+	"slices"
 
 	"github.com/oarlock/oarlock/internal/system/workdir"
 	"github.com/oarlock/oarlock/internal/text/smallfile"
@@ -63,10 +64,24 @@ func FromFile(path, source string) (*Secret, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.revoked = revoked
+	s.path, s.revoked = path, revoked
 	return s, nil
 }
 
-// RevokedFile returns the path of the list of revoked names beside the secret's file. Unlike a list in the data
-// directory, it outlasts a restore. The result is "" if the secret is not from a file.
+// DescribeChange returns a note if the secret's file now has something else, and otherwise "". A file that is gone has not
+// changed, because a program may delete it after the start.
+func (s *Secret) DescribeChange() string {
+	if info, err := workdir.Use(s.path, os.Stat); err != nil || !info.Mode().IsRegular() { // Opening a pipe would block.
+		return ""
+	}
+	switch now, err := FromFile(s.path, "the secret"); {
+	case err != nil:
+		return fmt.Sprintf("the server still uses the secret from its start, but could not start again: %v", err)
+	case !slices.Equal(now.IDs(), s.IDs()):
+		return fmt.Sprintf("the file %s has changed, but the server still uses the old secret; restart it to use the new one", s.path)
+	}
+	return ""
+}
+
+// RevokedFile returns the path of the file of revoked names beside the secret's file, or "" if the secret is not from a file.
 func (s *Secret) RevokedFile() string { return s.revoked }

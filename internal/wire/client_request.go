@@ -64,6 +64,7 @@ const (
 	MethodInvite Method = 43 // group, an encoded Invitation
 
 	MethodBootstrap Method = 44 // group
+	MethodRevoke    Method = 45 // group, an encoded RevokeRequest
 
 	MethodRows   Method = 50 // group, and the fields of RowsRequest
 	MethodSchema Method = 51 // group
@@ -82,7 +83,7 @@ var methodNames = [...]string{
 	MethodRollback: "set_back", MethodUpgradeStatus: "upgrade_status", MethodUpgrade: "upgrade", MethodCheck: "check",
 	MethodSavedStateOpen: "saved_state_open", MethodReleaseQuarantine: "release_quarantine", MethodReplaceState: "replace_state",
 	MethodBackupOpenPaced: "backup_open_paced", MethodBackupRecord: "backup_record", MethodArchiveRecord: "archive_record",
-	MethodLogRead: "log_read", MethodBootstrap: "bootstrap",
+	MethodLogRead: "log_read", MethodBootstrap: "bootstrap", MethodRevoke: "revoke",
 	MethodFeedRead: "feed_read", MethodFeedSnapshot: "feed_snapshot", MethodFeedSnapshotRead: "feed_snapshot_read",
 	MethodWait: "wait", MethodWaitCancel: "wait_cancel",
 	MethodStatusPage: "status_page", MethodForceStart: "force_start", MethodInvite: "invite",
@@ -97,7 +98,7 @@ var methodParams = [...]int{
 	MethodBackupOpen: 2, MethodBackupRead: 3, MethodSnapshot: 1, MethodRollback: 2,
 	MethodUpgradeStatus: 1, MethodUpgrade: 2, MethodCheck: 2, MethodSavedStateOpen: 2, MethodReleaseQuarantine: 1, MethodReplaceState: 2,
 	MethodBackupOpenPaced: 2, MethodBackupRecord: 3, MethodArchiveRecord: 4,
-	MethodLogRead: 5, MethodBootstrap: 1,
+	MethodLogRead: 5, MethodBootstrap: 1, MethodRevoke: 2,
 	MethodFeedRead: 4, MethodFeedSnapshot: 2, MethodFeedSnapshotRead: 3,
 	MethodWait: 3, MethodWaitCancel: 1,
 	MethodStatusPage: 1, MethodForceStart: 1, MethodInvite: 2,
@@ -224,7 +225,7 @@ func (r *ClientRequest) appendParams(buf []byte) []byte {
 	case MethodSessionOpen, MethodBarrier, MethodMembers, MethodStepDown, MethodSnapshot, MethodUpgradeStatus, MethodReleaseQuarantine,
 		MethodStatusPage, MethodForceStart, MethodBootstrap, MethodSchema:
 		return appendUint(buf, uint64(r.Group))
-	case MethodRollback, MethodInvite:
+	case MethodRollback, MethodInvite, MethodRevoke:
 		return rpcAppendBytes(appendUint(buf, uint64(r.Group)), r.Body)
 	case MethodBackupOpen, MethodBackupOpenPaced:
 		return appendBool(appendUint(buf, uint64(r.Group)), r.History)
@@ -343,7 +344,7 @@ func (r *ClientRequest) parseParams(c *rpcCursor) error {
 		r.To = raft.ServerID(c.uint())
 	case MethodBackupOpen, MethodBackupOpenPaced:
 		r.History = c.bool()
-	case MethodRollback, MethodInvite:
+	case MethodRollback, MethodInvite, MethodRevoke:
 		r.Body = c.bytes()
 	case MethodBackupRecord, MethodArchiveRecord:
 		return r.parseBackupRecord(c)

@@ -58,4 +58,6 @@ type ClientLog struct {
 	ReplayFrom uint64 `msgpack:"replay_from,omitempty"`
 	// Replaced is the highest CheckReport.Replaced that the server has seen since it started.
 	Replaced uint64 `msgpack:"replaced,omitempty"`
+	// Revocations is the digest of the list that MethodRevoke returns. Only the default group has it.
+	Revocations uint64 `msgpack:"revocations,omitempty"`
 }

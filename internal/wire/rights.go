@@ -43,7 +43,7 @@ var methodRights = [MethodLast + 1]Right{
 	MethodUpgrade: RightAdmin, MethodCheck: RightAdmin, MethodSavedStateOpen: RightAdmin, MethodReleaseQuarantine: RightAdmin,
 	MethodReplaceState: RightAdmin, MethodBackupOpenPaced: RightAdmin, MethodBackupRecord: RightAdmin, MethodForceStart: RightAdmin,
 	MethodLogRead: RightAdmin, MethodArchiveRecord: RightAdmin, MethodInvite: RightAdmin, MethodBootstrap: RightAdmin,
-	MethodStatusPage: RightRead, MethodSchema: RightRead, MethodRows: RightAdmin,
+	MethodStatusPage: RightRead, MethodSchema: RightRead, MethodRows: RightAdmin, MethodRevoke: RightAdmin,
 	MethodFeedRead: RightRead, MethodFeedSnapshot: RightRead, MethodFeedSnapshotRead: RightRead,
 }
 

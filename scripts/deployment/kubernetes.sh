@@ -94,6 +94,18 @@ admits_only_tokens() {
 	if is_served "$1"; then fail "a client without a valid token is served"; fi
 }
 
+# refuses_leaked_token VOTERS: checks every server, with a token of the present secret.
+refuses_leaked_token() {
+	local pod leaked
+	leaked=$(oarlock secret --client leaked)
+	for pod in $(seq 0 $(($1 - 1))); do
+		if kubectl exec "oarlock-$pod" -- env "OARLOCK_SECRET=$leaked" oarlock member list 127.0.0.1:4501 --timeout 1s 2>"$work/refusal"; then
+			fail "oarlock-$pod serves a revoked token"
+		fi
+		grep -q 'probably revoked' "$work/refusal" || fail "oarlock-$pod fails for another reason: $(cat "$work/refusal")"
+	done
+}
+
 stored_by_kv() { oarlock kv -c $config export | jq -r .key; }
 stored_by_application() { kubectl exec oarlock-2 -- wget -q -O - http://127.0.0.1:8080/words | jq -r 'keys[]'; }
 
@@ -109,6 +121,7 @@ verify() {
 	lost=$(comm -23 "$work/acknowledged" "$work/stored")
 	[ -z "$lost" ] || fail "acknowledged writes are lost: $lost"
 	[ "$(oarlock status $config | grep -c '^[0-9] ')" = "$1" ] || fail "status does not list $1 servers"
+	[ "$PWD" != "$work/kv" ] || refuses_leaked_token "$1"
 	echo "ok: $step, $(wc -l <"$work/acknowledged") acknowledged writes, after $SECONDS s" >&3
 }
 
@@ -133,6 +146,8 @@ step_found() {
 	if sh found.sh; then fail "found.sh ran a second time"; fi
 	start_kv_writer
 	admits_only_tokens ""
+	soon 300 has_voters 3
+	oarlock revoke -c $config leaked
 	verify 3
 }
 

@@ -103,7 +103,7 @@ if OARLOCK_SECRET_FILE='' oarlock kv --timeout 5s get greeting; then fail "a cli
 ok "the commands of the page start a cluster from a list, with a secret"
 
 install -m 644 /var/lib/oarlock/data/1/cluster.toml /etc/oarlock/
-(umask 077 && echo "OARLOCK_SECRET=$(oarlock secret --client archiver)" >/etc/oarlock/archive.env)
+(umask 077 && echo "OARLOCK_SECRET=$(oarlock secret --client archiver --admin)" >/etc/oarlock/archive.env)
 systemctl start oarlock-archive
 soon 120 archived
 ok "the archiver reaches that cluster"

@@ -57,7 +57,11 @@ func newCertified(t *testing.T, size int) *certified {
 
 func (c *certified) issue(file, name string) config.TLS {
 	named := func(cert *x509.Certificate) { cert.Subject.CommonName = name }
-	pair := testcluster.Sign(c.t, c.authority, named, testcluster.WithURI(c.t, certs.ServerURI(raft.ClusterID{7})))
+	changes := []func(*x509.Certificate){named}
+	if name != "laptop" {
+		changes = append(changes, testcluster.WithURI(c.t, certs.ServerURI(raft.ClusterID{7})))
+	}
+	pair := testcluster.Sign(c.t, c.authority, changes...)
 	base := filepath.Join(c.dir, file)
 	testcluster.Replace(c.t, base+".crt", pair.CertPEM)
 	testcluster.Replace(c.t, base+".key", pair.KeyPEM)
@@ -65,6 +69,7 @@ func (c *certified) issue(file, name string) config.TLS {
 	return config.TLS{Certificate: base + ".crt", Key: base + ".key", Authorities: base + ".ca"}
 }
 
+// dialAs uses a server's certificate, unless the name is "laptop".
 func (c *certified) dialAs(name string) dialFunc {
 	dial, err := config.ClientDial(c.issue("client-"+name, name))
 	require.NoError(c.t, err)
@@ -77,7 +82,7 @@ func (c *certified) revokedFile(id oarlock.ServerID) string {
 
 var refusedJoin = regexp.MustCompile(`not joined.*lacks 1 of the cluster's revocations`)
 
-func TestJoiningServerInheritsRevocationsThatCanBeLifted(t *testing.T) {
+func TestJoiningServerInheritsRevocationsThatOnlyTheCommandLifts(t *testing.T) {
 	slowtest.Mark(t)
 	c := newCertified(t, 1)
 	testcluster.Replace(t, c.revokedFile(1), []byte("laptop\n"))
@@ -108,7 +113,14 @@ func TestJoiningServerInheritsRevocationsThatCanBeLifted(t *testing.T) {
 	require.NoError(t, os.Remove(c.revokedFile(2)))
 	c.run(2)
 	c.requireOneHistory()
-	require.NoError(t, c.ask(2, laptop, request), "a member does not inherit again")
+	require.Error(t, c.ask(2, laptop, request))
+	c.awaitProblem(2, "a name has vanished")
+	require.NoFileExists(t, c.revokedFile(2), "a member does not copy lines again")
+
+	lift, err := wire.EncodeClientValue(wire.RevokeRequest{Names: []string{"laptop"}, Lift: true})
+	require.NoError(t, err)
+	require.NoError(t, c.ask(1, c.dialAs("server-1"), wire.ClientRequest{Method: wire.MethodRevoke, Body: lift}))
+	testcluster.Retry(t, "the lift", func() error { return c.ask(2, laptop, request) })
 }
 
 func TestKeyOfServerHasAccessOnlyWhileAMemberUsesIt(t *testing.T) {

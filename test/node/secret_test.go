@@ -26,7 +26,7 @@ func newSecretAndToken(t *testing.T) (line, token oarlock.Secret) {
 	text := secret.New()
 	servers, err := secret.Parse(text, "the test")
 	require.NoError(t, err)
-	ofApp, err := servers.Token("app")
+	ofApp, err := servers.Token("app", secret.Limited)
 	require.NoError(t, err)
 	return oarlock.Secret(text), oarlock.Secret(ofApp)
 }

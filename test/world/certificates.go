@@ -90,7 +90,7 @@ func (w *world) issue(name string, template *x509.Certificate) (*x509.Certificat
 func (w *world) token(name string) client.Secret {
 	servers, err := secret.FromEnvironment()
 	w.own(err)
-	token, err := servers.Token(name)
+	token, err := servers.Token(name, secret.Limited)
 	w.own(err)
 	return client.Secret(token)
 }
@@ -117,14 +117,19 @@ func (w *world) changeCredentials() {
 	leaked := w.mustConnect(w.cluster, leakedName)
 	defer leaked.close()
 	w.requireServed(leaked, "a client before its revocation")
-	for _, path := range w.revocationFiles() {
-		w.own(os.WriteFile(path, []byte(leakedName+"\n"), 0o600))
+	if w.random.IntN(2) == 0 {
+		w.must("revoke", "-c", w.cluster.file, leakedName)
+	} else {
+		for _, path := range w.revocationFiles() {
+			w.own(os.WriteFile(path, []byte(leakedName+"\n"), 0o600))
+		}
 	}
 	time.Sleep(5 * time.Second)
 	if leaked.writeOnce(w.random.IntN(len(w.ledgers)), w.callMax()) == nil {
 		w.fail(rulePolicy, "a revoked client can write", "the call has succeeded")
 	}
 	for _, path := range w.revocationFiles() {
-		w.own(os.Remove(path))
+		w.own(os.RemoveAll(path))
 	}
+	w.must("revoke", "--lift", "-c", w.cluster.file, leakedName)
 }

@@ -63,6 +63,8 @@ type Files struct {
 	revoked *revocations
 	secret  *secret.Secret // replaces the certificate and the authorities; nil unless the value comes from OfSecret
 	orPlain bool           // see OfSecret
+	// changedSecret is the note that the secret's file no longer has the secret in use.
+	changedSecret atomic.Pointer[string]
 
 	readMu      sync.Mutex // held while the files are read; guards the fields below
 	pairFiles   fileSet

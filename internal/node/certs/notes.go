@@ -15,7 +15,10 @@ func (f *Files) Notes() []string {
 		return nil
 	}
 	active := f.active.Load()
-	notes := []string{active.pair.skipped, active.trust.skipped, f.revoked.current().doubt, f.revoked.fileNameNote(), f.rotationNote()}
+	notes := []string{active.pair.skipped, active.trust.skipped, f.revoked.current().doubt, f.revoked.fileNameNote(), f.revoked.liftedNote(), f.rotationNote()}
+	if note := f.changedSecret.Load(); note != nil {
+		notes = append(notes, *note)
+	}
 	return slices.DeleteFunc(notes, func(note string) bool { return note == "" })
 }
 
@@ -24,7 +27,7 @@ func (r *revocations) fileNameNote() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, line := range r.list.files {
-		if serial, ok := r.accepted[line.name]; ok && !r.list.has(line.name) && !r.list.has(serial) {
+		if serial, ok := r.accepted[line.name]; ok && r.sourceOf(line.name, false) == "" && r.sourceOf(serial, false) == "" {
 			return fmt.Sprintf("%s:%d: the line may not revoke what you meant: a certificate with that name, but without %q, is "+
 				"still accepted; remove that prefix, or write \"CN=\" before the name if it is right", r.path, line.number, ClientFilePrefix)
 		}
@@ -32,9 +35,12 @@ func (r *revocations) fileNameNote() string {
 	return ""
 }
 
-// Digests describes the revocations and the authorities in use, for servers to compare. Order, comments and repetitions
+// Digests describes the file of revocations and the authorities in use, for servers to compare. Order, comments and repetitions
 // make no difference. Servers of different releases compare these texts, so they must never change. It reads no file.
 func (f *Files) Digests() (revoked, authorities string) {
+	if f.secret != nil { // No line can revoke a server, so the files need not agree.
+		return "", ""
+	}
 	certificates := make(map[string]bool)
 	for _, c := range f.active.Load().trust.certs {
 		certificates[string(c.Raw)] = true

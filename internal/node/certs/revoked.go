@@ -13,6 +13,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/oarlock/oarlock/internal/revocation"
 )
 
 const (
@@ -36,6 +38,7 @@ type revocations struct {
 	readMu      sync.Mutex // held while the files are read; guards their contents
 	content     []byte
 	alsoContent []byte
+	changedAt   time.Time // when the contents last changed
 
 	mu         sync.Mutex
 	list       revokedList
@@ -44,6 +47,12 @@ type revocations struct {
 	accepted   map[string]string // for each common name in lower case, the line that revokes its latest accepted certificate
 	timer      *time.Timer       // triggers the next read of the file; nil while conns is empty
 	logger     *slog.Logger      // logs changes of the file; nil until report is called
+
+	// Only a server has the fields below; see Files.Share.
+	keeper    *revocation.Keeper
+	isServer  func(*x509.Certificate) bool
+	ofServers map[string]bool // the names in the certificates of the servers that this one has met, in lower case
+	unshared  error           // why the cluster's list lacks some lines
 }
 
 func newRevocations(path string) *revocations {
@@ -57,7 +66,7 @@ func newRevocations(path string) *revocations {
 func (r *revocations) tryReload() {
 	if r.readMu.TryLock() {
 		defer r.readMu.Unlock()
-		_ = r.reloadLocked() // The error is kept in r.unreadable.
+		_ = r.reloadLocked(revocation.WrittenNow) // The error is kept in r.unreadable.
 	}
 }
 
@@ -65,10 +74,10 @@ func (r *revocations) tryReload() {
 func (r *revocations) reload() error {
 	r.readMu.Lock()
 	defer r.readMu.Unlock()
-	return r.reloadLocked()
+	return r.reloadLocked(revocation.WrittenNow)
 }
 
-func (r *revocations) reloadLocked() error {
+func (r *revocations) reloadLocked(age revocation.Age) error {
 	content, err := readRevoked(r.path, r.content)
 	alsoContent, alsoErr := readRevoked(r.also, r.alsoContent)
 	err = errors.Join(err, alsoErr)
@@ -76,8 +85,10 @@ func (r *revocations) reloadLocked() error {
 	r.unreadable = err
 	r.mu.Unlock()
 	if !bytes.Equal(content, r.content) || !bytes.Equal(alsoContent, r.alsoContent) {
-		r.content, r.alsoContent = content, alsoContent
-		r.activate(r.parse(r.path, string(content)).withTokens(r.parse(r.also, string(alsoContent))))
+		r.content, r.alsoContent, r.changedAt = content, alsoContent, time.Now()
+		list := r.parse(r.path, string(content)).withTokens(r.parse(r.also, string(alsoContent)))
+		r.share(list, age)
+		r.activate(list)
 	}
 	return err
 }
@@ -111,12 +122,22 @@ func (r *revocations) files() string {
 func (r *revocations) activate(list revokedList) {
 	r.mu.Lock()
 	r.list = list
+	logger := r.logger
+	r.mu.Unlock()
+	if logger != nil {
+		logger.Info("revoked names in use", "file", r.files(), "names", len(list.names))
+	}
+	r.closeRevoked()
+}
+
+// closeRevoked closes the connections of the peers that are revoked by now.
+func (r *revocations) closeRevoked() {
+	r.mu.Lock()
 	logger, conns := r.logger, maps.Clone(r.conns)
 	r.mu.Unlock()
 	if logger == nil {
 		logger = slog.New(slog.DiscardHandler)
 	}
-	logger.Info("revoked names in use", "file", r.files(), "names", len(list.names))
 	for conn, chain := range conns {
 		if err := r.check(chain); err != nil {
 			logger.Warn("closing the connection of a revoked certificate", "remote", conn.RemoteAddr(), "error", err)
@@ -140,15 +161,39 @@ func (r *revocations) check(chain []*x509.Certificate) error {
 }
 
 func (r *revocations) checkLocked(chain []*x509.Certificate) error {
+	isServer := r.keeper != nil && len(chain) > 0 && r.isServer(chain[0])
+	if isServer {
+		r.noteServer(chain)
+	}
 	for _, c := range chain {
-		// Always check the common name too: it may be the only name that distinguishes two servers.
-		for _, name := range append(clientNames(c), c.Subject.CommonName, serialPrefix+c.SerialNumber.Text(16)) {
-			if r.list.has(name) {
-				return fmt.Errorf("%s is revoked: %s lists %q", describe(c), r.files(), name)
+		for _, name := range revocableNames(c) {
+			if source := r.sourceOf(name, isServer); source != "" {
+				return fmt.Errorf("%s is revoked: %s lists %q", describe(c), source, name)
 			}
 		}
 	}
 	return nil
+}
+
+// revocableNames always includes the common name: it may be the only name that distinguishes two servers.
+func revocableNames(c *x509.Certificate) []string {
+	return append(clientNames(c), c.Subject.CommonName, serialPrefix+c.SerialNumber.Text(16))
+}
+
+// sourceOf returns what revokes a name in the certificate of a server or a client, or "". The caller holds r.mu.
+func (r *revocations) sourceOf(name string, isServer bool) string {
+	name = strings.ToLower(name)
+	if r.keeper != nil && !isServer {
+		if entry, isListed := r.keeper.View().List[name]; entry.IsRevoked() {
+			return "`oarlock revoke`"
+		} else if isListed && !r.ofServers[name] {
+			return ""
+		}
+	}
+	if r.list.has(name) {
+		return r.files()
+	}
+	return ""
 }
 
 // report reloads the file. It returns an error if the file is unreadable, has an invalid line, or revokes own, which is
@@ -161,13 +206,14 @@ func (r *revocations) report(logger *slog.Logger, own []*x509.Certificate) error
 	r.logger = logger
 	r.mu.Unlock()
 	_ = r.reload() // The error is in r.unreadable.
+	ofList := r.compareWithList()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	ownRevoked := r.checkLocked(own)
 	if ownRevoked != nil {
 		ownRevoked = fmt.Errorf("%w; this server uses it, so replace the certificate and its key", ownRevoked)
 	}
-	return errors.Join(r.unreadable, r.list.badLine, ownRevoked)
+	return errors.Join(r.unreadable, r.list.badLine, ownRevoked, r.unshared, ofList)
 }
 
 // watch refuses a revoked peer. Otherwise it remembers the connection until it is closed.

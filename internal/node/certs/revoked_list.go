@@ -25,6 +25,7 @@ const (
 type revokedList struct {
 	names   map[string]bool // what each line names, normalized by canonicalName
 	serials map[string]bool // the serial numbers that lines with a bare number also stand for, in the same form
+	counts  map[string]int  // for each of both, the number of its lines
 	lines   []string        // the valid lines, in lower case and without comments
 	badLine error           // describes the first invalid line; the valid lines still apply
 	doubt   string          // describes the first valid line that may not revoke what its author meant
@@ -48,6 +49,9 @@ func (l revokedList) has(name string) bool {
 // withTokens adds a result of parseRevokedTokens to a list that is not yet in use.
 func (l revokedList) withTokens(other revokedList) revokedList {
 	maps.Copy(l.names, other.names)
+	for name, count := range other.counts {
+		l.counts[name] += count
+	}
 	l.lines, l.badLine = append(l.lines, other.lines...), cmp.Or(l.badLine, other.badLine)
 	return l
 }
@@ -86,6 +90,17 @@ func decodeRevoked(path string, content []byte) ([]byte, error) {
 	return text, nil
 }
 
+// nameLine returns the subject of a message about a line. An argument of the command has no path.
+func nameLine(path string, index int) string {
+	if path == "" {
+		return "the name"
+	}
+	return fmt.Sprintf("%s:%d: the line", path, index+1)
+}
+
+// IsServerURI reports whether a URI in a certificate marks a server of any cluster.
+func IsServerURI(uri string) bool { return serverURI.MatchString(uri) }
+
 func splitLines(content string) []string {
 	return strings.Split(strings.NewReplacer("\r\n", "\n", "\r", "\n", "\ufeff", "").Replace(content), "\n")
 }
@@ -93,7 +108,7 @@ func splitLines(content string) []string {
 // parseRevokedTokens is parseRevoked for a server with a secret. A whole token stands for its name. The list keeps only
 // names, because other servers copy it.
 func parseRevokedTokens(path, content string) revokedList {
-	l := revokedList{names: make(map[string]bool)}
+	l := revokedList{names: make(map[string]bool), counts: make(map[string]int)}
 	for i, line := range splitLines(content) {
 		text := strings.Trim(strings.TrimSpace(comment.ReplaceAllString(line, "")), `"`)
 		names := secret.NamesOfTokens(text)
@@ -101,30 +116,32 @@ func parseRevokedTokens(path, content string) revokedList {
 			names = []string{text}
 		}
 		if len(names) == 0 && text != "" && l.badLine == nil {
-			l.badLine = fmt.Errorf("%s:%d: the line revokes nothing: write one client's name on each line, as it was given to "+
-				"`oarlock secret --client`; only a rotation ends the secret itself", path, i+1)
+			l.badLine = fmt.Errorf("%s revokes nothing: write one client's name, as it was given to "+
+				"`oarlock secret --client`; only a rotation ends the secret itself", nameLine(path, i))
 		}
 		for _, name := range names {
 			name = strings.ToLower(name)
 			l.names[name], l.lines = true, append(l.lines, name)
+			l.counts[name]++
 		}
 	}
 	return l
 }
 
 func parseRevoked(path, content string) revokedList {
-	l := revokedList{names: make(map[string]bool), serials: make(map[string]bool)}
+	l := revokedList{names: make(map[string]bool), serials: make(map[string]bool), counts: make(map[string]int)}
 	for i, line := range splitLines(strings.ToLower(content)) {
 		text := strings.TrimSpace(comment.ReplaceAllString(line, ""))
 		name, err := canonicalName(text)
 		if err != nil {
 			if l.badLine == nil {
-				l.badLine = fmt.Errorf("%s:%d: the line revokes nothing: %w", path, i+1, err)
+				l.badLine = fmt.Errorf("%s revokes nothing: %w", nameLine(path, i), err)
 			}
 			continue
 		}
 		if name != "" {
 			l.names[name], l.lines = true, append(l.lines, text)
+			l.counts[name]++
 		}
 		if client, ok := strings.CutPrefix(name, ClientFilePrefix); ok && !nameLabel.MatchString(text) {
 			l.files = append(l.files, fileLine{i + 1, client})
@@ -132,10 +149,11 @@ func parseRevoked(path, content string) revokedList {
 		serials := bareSerials(strings.Trim(text, `"`))
 		for _, number := range serials {
 			l.serials[number] = true
+			l.counts[number]++
 		}
 		// The note quotes no line, because every client that may read can see the status.
 		if doubt := doubtAbout(line, text, name, len(serials) > 0); doubt != "" && l.doubt == "" {
-			l.doubt = fmt.Sprintf("%s:%d: the line may not revoke what you meant: %s", path, i+1, doubt)
+			l.doubt = fmt.Sprintf("%s may not revoke what you meant: %s", nameLine(path, i), doubt)
 		}
 	}
 	return l
@@ -151,7 +169,7 @@ func canonicalName(text string) (string, error) {
 			return "", errors.New("write the serial number in hexadecimal, as `openssl x509 -noout -serial` prints it")
 		}
 		return serialPrefix + number.Text(16), nil
-	case name == AnyClient || serverURI.MatchString(name):
+	case name == AnyClient || IsServerURI(name):
 		return "", errors.New("it would shut out every server; write the common name or the serial number of one certificate")
 	case strings.HasPrefix(name, "-----") || severalNames.MatchString(name):
 		return "", errors.New("write one name or serial number on each line")

@@ -2,11 +2,13 @@ package certs
 
 import (
 	"crypto/x509"
+	"fmt"
 	"net"
 	"slices"
 	"strings"
 
 	"github.com/oarlock/oarlock/internal/secret"
+	"github.com/oarlock/oarlock/internal/text/shell"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
@@ -14,7 +16,7 @@ import (
 // AnyClient is the name that matches every certificate signed by a trusted authority.
 const AnyClient = "*"
 
-// Authorizer grants rights to clients by the names in their certificates.
+// Authorizer grants rights to clients by the names in their certificates. If it lists no name, the kind of a token decides.
 type Authorizer struct {
 	Cluster            raft.ClusterID
 	Read, Write, Admin []string
@@ -25,8 +27,11 @@ type Authorizer struct {
 }
 
 // Authorize implements server.Authorizer. A connection without TLS has full access if it comes from the server's own
-// process, and none if it comes over TCP.
+// process, and none if it comes over TCP while clients are listed.
 func (a *Authorizer) Authorize(conn net.Conn) server.Client {
+	if len(a.Read)+len(a.Write)+len(a.Admin) == 0 && a.Secret != nil {
+		return a.authorizeUnlisted(chainOf(conn))
+	}
 	secure := FindTLS(conn)
 	if _, overTCP := conn.RemoteAddr().(*net.TCPAddr); secure == nil && !overTCP {
 		return server.Client{Right: server.RightAdmin}
@@ -35,7 +40,7 @@ func (a *Authorizer) Authorize(conn net.Conn) server.Client {
 		return server.Client{Right: server.RightNone}
 	}
 	chain := secure.ConnectionState().PeerCertificates
-	if verifyServerURI(chain[0], a.Cluster) == nil || a.Secret.IsServer(chain[0]) {
+	if isServer(chain[0], a.Cluster, a.Secret) {
 		// Give servers full access. Restricting a server would protect nothing: as leader, it can write anything to the log.
 		return server.Client{Name: describe(chain[0]), Right: server.RightAdmin}
 	}
@@ -49,6 +54,23 @@ func (a *Authorizer) Authorize(conn net.Conn) server.Client {
 		Name: credential + quoteNames(names), Right: right,
 		NoFeed: right != server.RightAdmin && !matches(a.Feed, names),
 	}
+}
+
+// authorizeUnlisted restricts only the tokens that were made without --admin. Callers without TLS need cluster.insecure.
+func (a *Authorizer) authorizeUnlisted(chain []*x509.Certificate) server.Client {
+	if len(chain) == 0 || !a.Secret.IsLimited(chain[0]) {
+		return server.Client{Right: server.RightAdmin}
+	}
+	name := chain[0].Subject.CommonName
+	return server.Client{
+		Name:  fmt.Sprintf("the token of %q (not from `oarlock secret --client %s --admin`)", name, shell.Word(name)),
+		Right: server.RightWrite, NoFeed: true,
+	}
+}
+
+// isServer reports whether a certificate that has passed the handshake is a server's. s is nil with certificates.
+func isServer(c *x509.Certificate, cluster raft.ClusterID, s *secret.Secret) bool {
+	return verifyServerURI(c, cluster) == nil || s.IsServer(c)
 }
 
 func matches(list, names []string) bool {

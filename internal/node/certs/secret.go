@@ -50,7 +50,7 @@ func (f *Files) rotationNote() string {
 	return "two secrets are valid; once all servers and clients have the new one, restart each server without the old one"
 }
 
-// checkSecret is Check for a server with a secret, which has no files that could change or expire.
+// checkSecret is Check for a server with a secret, which is read once and never expires.
 func (w *Watcher) checkSecret() {
 	f := w.Files
 	if active := f.active.Load(); active != w.logged {
@@ -58,6 +58,7 @@ func (w *Watcher) checkSecret() {
 		w.logged = active
 	}
 	w.SetProblem("tls.revoked", f.revoked.report(w.Logger, nil))
+	f.changedSecret.Store(new(f.secret.DescribeChange()))
 	if f.orPlain {
 		w.SetProblem("cluster.insecure", errors.New("cluster.insecure still lets anyone connect without the secret; once all "+
 			"servers and clients have the secret or a token, restart each server without it"))

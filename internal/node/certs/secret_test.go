@@ -24,6 +24,7 @@ import (
 type side struct {
 	Secrets  []int  // indexes of the secrets that it has, or has tokens of
 	Name     string // the name of its tokens; empty for the secrets themselves
+	Kind     secret.Kind
 	Insecure bool
 }
 
@@ -38,7 +39,7 @@ func (p side) parse(t *testing.T, lines []string) *secret.Secret {
 	s, err := secret.Parse(strings.Join(own, ","), "the test")
 	require.NoError(t, err)
 	if p.Name != "" {
-		token, err := s.Token(p.Name)
+		token, err := s.Token(p.Name, p.Kind)
 		require.NoError(t, err)
 		s, err = secret.Parse(token, "the test")
 		require.NoError(t, err)
@@ -109,7 +110,7 @@ func TestServerAdmitsExactlyTheCallersThatShareASecret(t *testing.T) {
 		go admitCallers(listener, f, authorizer)
 		for range 10 {
 			calling := randomSide()
-			calling.Name = names[random.IntN(len(names))]
+			calling.Name, calling.Kind = names[random.IntN(len(names))], []secret.Kind{secret.Limited, secret.Admin}[random.IntN(2)]
 			answer := greet(t, calling.parse(t, lines).Over(tcp.Dial, calling.Insecure), listener.Addr().String())
 			want := expectedAdmission(listening, calling, revoked)
 			require.Equal(t, fmt.Sprintf("%+v", want), answer, "server %+v, caller %+v, revoked %q", listening, calling, revoked)
@@ -143,9 +144,9 @@ func greet(t *testing.T, dial Dial, address string) string {
 func TestEachRevokedLineNamesATokenOrIsReported(t *testing.T) {
 	root := secret.New()
 	servers := side{Secrets: []int{0}}.parse(t, []string{root})
-	token, err := servers.Token("My-App")
+	token, err := servers.Token("My-App", secret.Limited)
 	require.NoError(t, err)
-	rotating, err := side{Secrets: []int{0, 1}}.parse(t, []string{root, secret.New()}).Token("My-App")
+	rotating, err := side{Secrets: []int{0, 1}}.parse(t, []string{root, secret.New()}).Token("My-App", secret.Limited)
 	require.NoError(t, err)
 	open := func(line string) *Files {
 		path := filepath.Join(t.TempDir(), "revoked")
@@ -158,7 +159,7 @@ func TestEachRevokedLineNamesATokenOrIsReported(t *testing.T) {
 		f := open(line)
 		require.NoError(t, f.revoked.current().badLine)
 		require.True(t, f.revoked.current().has("My-App"))
-		require.Equal(t, []string{"other", "my-app"}, slices.Compact(f.Revocations()))
+		require.Equal(t, []string{"other", "my-app"}, slices.Compact(f.revoked.current().lines))
 	}
 	invalid := []string{root, strings.ToLower(token), secret.Variable + "=" + token, "My-App other", "a,b", "*", "serial=01", "oarlock server"}
 	for end := len("oarlock-token-"); end < len(token); end++ {
@@ -168,6 +169,6 @@ func TestEachRevokedLineNamesATokenOrIsReported(t *testing.T) {
 		f := open(line)
 		require.ErrorContains(t, f.revoked.current().badLine, "revoked:2: the line revokes nothing", line)
 		require.NotContains(t, f.revoked.current().badLine.Error(), line)
-		require.Equal(t, []string{"other"}, f.Revocations())
+		require.Equal(t, []string{"other"}, f.revoked.current().lines)
 	}
 }

@@ -59,9 +59,22 @@ func LogProblems(files *Files, logger *slog.Logger, stop <-chan struct{}) {
 // Run checks the files periodically until stop is closed.
 func (w *Watcher) Run(stop <-chan struct{}) {
 	w.Check()
-	for range clock.Ticks(stop, checkInterval) {
-		w.Check()
+	checkedAt := time.Now()
+	for range clock.Ticks(stop, revokedInterval) {
+		if time.Since(checkedAt) >= checkInterval {
+			checkedAt = time.Now()
+			w.Check()
+		} else {
+			w.checkRevoked()
+		}
 	}
+}
+
+// checkRevoked is the part of Check that concerns revoked names.
+func (w *Watcher) checkRevoked() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.SetProblem("tls.revoked", w.Files.revoked.report(w.Logger, w.Files.active.Load().pair.chain))
 }
 
 // Check reloads the files and reports their problems.

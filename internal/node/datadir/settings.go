@@ -12,7 +12,7 @@ import (
 const (
 	// NeedsSettingsName is the marker of a server that must not start without a settings file.
 	NeedsSettingsName = "needs-settings"
-	// RevokedName is the operator's list of revoked tokens.
+	// RevokedName is the operator's file of revoked tokens.
 	RevokedName = "revoked"
 	// BackupSettingName records the backup that the options named at the store's last start from a list.
 	BackupSettingName = "start-backup"

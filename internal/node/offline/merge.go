@@ -10,7 +10,10 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/node/certs"
+	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/internal/restore"
+	"github.com/oarlock/oarlock/internal/revocation"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -232,11 +235,19 @@ func (m *merged) backup(to io.Writer) (backup.Info, error) {
 		info.Snapshot.Group, info.Snapshot.Limits = m.source.Group, m.limits()
 	}
 	var stores []persistentlog.Snapshots
+	var revoked revocation.List
 	for _, s := range m.copies {
 		info.History = cmp.Or(info.History, s.History)
 		stores = append(stores, s.snapshots)
+		if info.Snapshot.Group == raft.DefaultGroup { // A server of 0.11.0 has only its file.
+			inFile, err := certs.ReadRevokedTokens(datadir.Dir(s.Dir).Path(datadir.RevokedName))
+			if err != nil {
+				return info, err
+			}
+			revoked = revoked.Merge(inFile)
+		}
 	}
-	if err := restore.NameBackup(&info, stores...); err != nil {
+	if err := restore.DescribeBackup(&info, revoked, stores...); err != nil {
 		return info, err
 	}
 	w, err := backup.NewWriter(to, info)

@@ -99,6 +99,8 @@ func (f *fakeBackend) Do(r wire.ClientRequest, done *Call) {
 		done.Complete(wire.EncodeClientValue(wire.ClientRows{Format: wire.RowsOfGo, Tables: []wire.TableSize{{Name: "Orders", Rows: 2, Bytes: 40}}}))
 	case wire.MethodSchema:
 		done.Complete(wire.EncodeClientValue(wire.ClientSchema{Items: []string{"command int"}}))
+	case wire.MethodRevoke:
+		done.Complete(wire.EncodeClientValue(wire.RevokeResult{Names: []string{"app"}}))
 	case wire.MethodInvite:
 		done.Complete([]byte("RRRRRRRRRRRRRRRR"), nil)
 	case wire.MethodRollback:

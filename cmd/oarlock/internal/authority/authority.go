@@ -121,7 +121,7 @@ func (a *Authority) Sign(r Request, terms Terms) (expires time.Time, warnings []
 		EmailAddresses: r.subject.EmailAddresses, ExtKeyUsage: r.subject.ExtKeyUsage, KeyUsage: x509.KeyUsageDigitalSignature,
 	}
 	path, suffix := a.Path(r.Name), ".new-"+rand.Text()[:8]
-	old, err := readCertificate(path + ".crt")
+	old, err := ReadCertificate(path + ".crt")
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		warnings = append(warnings, fmt.Sprintf("the serial number and the names of the old %s.crt are lost: %v", path, err))
 	}

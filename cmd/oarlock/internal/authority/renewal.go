@@ -19,8 +19,8 @@ import (
 // serialsFile lists the certificates that were issued and replaced. Each of its lines is valid in the file of revoked names.
 const serialsFile = "serials.txt"
 
-// readCertificate returns the first certificate in a file. It needs no key, which may have been moved to its machine.
-func readCertificate(path string) (*x509.Certificate, error) {
+// ReadCertificate returns the first certificate in a file. It needs no key, which may have been moved to its machine.
+func ReadCertificate(path string) (*x509.Certificate, error) {
 	content, err := os.ReadFile(path)
 	if err != nil {
 		return nil, err

@@ -59,7 +59,7 @@ func (a *Authority) issuedAs(file, records string) Issued {
 		}
 	}
 	// The records may lack the present certificate. If its file is gone or unreadable, only they count.
-	if c, err := readCertificate(a.Path(file)); err == nil && !c.IsCA && c.CheckSignatureFrom(a.own.Leaf) == nil {
+	if c, err := ReadCertificate(a.Path(file)); err == nil && !c.IsCA && c.CheckSignatureFrom(a.own.Leaf) == nil {
 		issued.Serials = append(issued.Serials, fmt.Sprintf("serial=%X", c.SerialNumber.Bytes()))
 	}
 	issued.Serials = slices.Compact(issued.Serials)

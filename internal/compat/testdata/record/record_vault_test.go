@@ -16,7 +16,7 @@ func TestRecordVault(t *testing.T) {
 	parsed, err := secrets.Parse(r.Secret, "the secret")
 	require.NoError(t, err)
 	for _, name := range []string{"teller", "thief"} {
-		r.Tokens[name], err = parsed.Token(name)
+		r.Tokens[name], err = parsed.Token(name, secrets.Admin)
 		require.NoError(t, err)
 	}
 	s, _ := startVault(t, dir, r.Secret)

@@ -1,0 +1,25 @@
+package wire
+
+// RevocationNotice is what two servers tell each other about their lists of revoked names, in a survey and in its response.
+type RevocationNotice struct {
+	Digest  uint64 `msgpack:"digest"`
+	List    []byte `msgpack:"list,omitempty"`    // absent unless the sender knows that the receiver has another list
+	Damaged bool   `msgpack:"damaged,omitempty"` // the list may lack names
+	Joins   bool   `msgpack:"joins,omitempty"`   // asks for ReplicaReport.Revoked too
+}
+
+// RevokeRequest is the body of MethodRevoke. Without names, it only asks for the list.
+type RevokeRequest struct {
+	Names []string `msgpack:"names,omitempty"` // each as it would be written in a file
+	Lift  bool     `msgpack:"lift,omitempty"`
+}
+
+// RevokeResult is the result of MethodRevoke.
+type RevokeResult struct {
+	Names        []string `msgpack:"names,omitempty"` // those of the request, as the list has them
+	List         []byte   `msgpack:"list,omitempty"`
+	Vanished     []string `msgpack:"vanished,omitempty"` // the revoked names that have left the server's files
+	Doubts       []string `msgpack:"doubts,omitempty"`   // why a name of the request may not be the intended one
+	Certificates bool     `msgpack:"certificates,omitempty"`
+	Open         bool     `msgpack:"open,omitempty"` // the server admits callers without credentials
+}
