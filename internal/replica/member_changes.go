@@ -205,6 +205,7 @@ func (r *Replica) updateMemberships(changed bool) {
 	if changed {
 		list = r.node.Memberships()
 	}
+	r.noteUsedIDs(list)
 	for len(list) > 1 && list[1].Index <= r.commit {
 		list = slices.Delete(list, 0, 1)
 	}

@@ -39,6 +39,7 @@ type Shared struct {
 	drops         backupDrops
 	gate          catalogGate
 	Profiles      profiles.Exchange // empty unless a Server has started it
+	UsedIDs       UsedIDs
 	shardHost     atomic.Pointer[ShardHost]
 	rejection     atomic.Pointer[rejection]
 	hasCatalog    atomic.Bool   // group ids from wire.CatalogGroup upwards are reserved for the catalog and shards

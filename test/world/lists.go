@@ -112,15 +112,22 @@ func (w *world) keepMembers(breach string) (check func()) {
 	}
 }
 
-// restartRemoved starts servers again that were removed, but still have their stores.
+// restartRemoved starts servers again that were removed. One with a list may have been wiped.
 func (w *world) restartRemoved(servers []*server) {
 	check := w.keepMembers("a removed server returns by itself")
 	w.kill(servers...)
 	for _, s := range servers {
 		s.mayEnd = true
 	}
+	var wiped []*server
+	// If the list has only removed servers, they are all empty, and may begin a cluster on loopback.
+	if len(servers) == 1 && servers[0].way == fromList && len(servers[0].members()) > 1 && w.oneIn(2) {
+		wiped = servers
+		w.wipe(wiped[0])
+	}
 	w.start(servers...)
 	w.allow(15 * time.Second)
+	w.requireEmpty("it was removed", wiped...)
 	check()
 }
 

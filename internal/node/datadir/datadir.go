@@ -27,6 +27,7 @@ const (
 	StateName       = "kv-state"     // the database of a state machine that the node opens itself
 	TimesName       = "times"        // see CommitTimes
 	PeersName       = "peers"        // client addresses of members that the configuration does not list
+	UsedIDsName     = "used-ids"     // the ids of the other present and former members
 	ProfileName     = "profile"      // the name and the tags of a server that was created in code
 	JoinedName      = "joined"       // marker: the store must never bootstrap a group
 	JoiningName     = "joining"      // marker: the program has called Join, and the server is not a voter yet

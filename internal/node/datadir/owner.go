@@ -27,5 +27,5 @@ func (o Owner) Is(other Owner) bool { return o.user == other.user }
 // ownNames are the entries of a data directory that belong to the server. The directory may hold other files too.
 var ownNames = []string{
 	LogName, SnapshotsName, StateName, DamagedName, TimesName, PeersName, JoinedName, JoiningName, GroupsName, DamageName,
-	RepairName, RestoringName, RestoredName, ReplacedName, HostedName, MissedName, ShardsName, ProfileName,
+	RepairName, RestoringName, RestoredName, ReplacedName, HostedName, MissedName, ShardsName, ProfileName, UsedIDsName,
 }
