@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -134,17 +135,16 @@ func TestOnlyAWorkingArchiverWithAnExplicitRetentionShortensIt(t *testing.T) {
 	})
 }
 
-func TestObjectsBelowAFormerMountPointAreNoGoodBackup(t *testing.T) {
+func TestNothingIsStoredBelowAFormerMountPoint(t *testing.T) {
 	play(t, func(s scene) {
 		var problem error
-		o := Options{Problem: func(err error) { problem = err }}
-		require.NoError(s, o.complete())
-		a := newArchiver(s.cluster, s.store, o)
-		a.mount = s.TempDir()
+		unmounted := mountedStore{s.store, s.TempDir()}
 		ctx, cancel := context.WithTimeout(s.Context(), time.Minute)
 		defer cancel()
-		require.NoError(s, a.run(ctx))
+		require.NoError(s, run(ctx, s.cluster, unmounted, Options{Problem: func(err error) { problem = err }}))
 		require.ErrorContains(s, problem, "is no longer mounted")
+		require.ErrorContains(s, unmounted.Put(s.Context(), "tail", strings.NewReader(""), 0), "is no longer mounted")
+		require.Empty(s, s.store.objects)
 		require.Zero(s, s.cluster.recorded)
 	})
 }

@@ -71,6 +71,9 @@ const (
 // When ctx is done, Run stores the entries that it has read and returns nil, or an error if it cannot store them. It
 // returns earlier only if the store holds unrelated data (ErrForeign), or has a newer format (backup.ErrVersion).
 func Run(ctx context.Context, c *client.Client, to Store, o Options) error {
+	if mount := mountPointOf(to); mount != "" {
+		to = mountedStore{to, mount}
+	}
 	if c.ChosenGroup() != 0 {
 		return run(ctx, clientSource{c, nil}, to, o)
 	}
@@ -140,7 +143,6 @@ type archiver struct {
 	writer   string
 	problems *problems
 	progress *progress
-	mount    string // the store's mount point when the archiver started, if it has one
 	// tails and fulls count the log objects and full backups started so far. Each is used by only one goroutine at a time.
 	tails, fulls uint64
 
@@ -164,7 +166,7 @@ func newArchiver(from source, to Store, o Options) *archiver {
 	var random [4]byte
 	_, _ = rand.Read(random[:]) // rand.Read never returns an error.
 	return &archiver{
-		Options: o, source: from, store: to, problems: newProblems(o), mount: mountPointOf(to),
+		Options: o, source: from, store: to, problems: newProblems(o),
 		writer: fmt.Sprintf("%012x%x", uint64(max(time.Now().UnixMilli(), 0))%(1<<48), random),
 	}
 }

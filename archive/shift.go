@@ -256,9 +256,6 @@ const (
 
 // record tells the cluster that all writes up to a time are archived, and when to expect the next report.
 func (s *shift) record(ctx context.Context, last raft.Index, through time.Time) error {
-	if s.mount != "" && !isMountPoint(s.mount) {
-		return fmt.Errorf("%s is no longer mounted, so new objects are on the disk below it; mount it again", s.mount)
-	}
 	info := backup.Info{Cluster: s.owner.cluster, Snapshot: raft.SnapshotMeta{Group: s.owner.group}, Last: last, Taken: through}
 	lagMax := lagGrace + lagReports*s.period(shardWatchIntervals, watchIntervals)
 	if err := s.source.record(ctx, info, lagMax); err != nil {

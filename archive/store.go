@@ -188,12 +188,38 @@ func (d directory) Sweep(context.Context) error {
 	}))
 }
 
+// mountedStore is a Directory that fails while its file system is not mounted. An archiver would otherwise find the directory
+// empty, and begin an archive on the disk below.
+type mountedStore struct {
+	Store
+	mount string
+}
+
+func (s mountedStore) requireMount() error {
+	if !isMountPoint(s.mount) {
+		return fmt.Errorf("%s is no longer mounted; mount it again", s.mount)
+	}
+	return nil
+}
+
+func (s mountedStore) Put(ctx context.Context, name string, from io.Reader, sizeHint int64) error {
+	if err := s.requireMount(); err != nil {
+		return err
+	}
+	return s.Store.Put(ctx, name, from, sizeHint)
+}
+
+func (s mountedStore) List(ctx context.Context, prefix string) ([]Object, error) {
+	objects, listErr := s.Store.List(ctx, prefix) // This comes first, because it wakes an automounter.
+	if err := s.requireMount(); err != nil {
+		return nil, err
+	}
+	return objects, listErr
+}
+
 // mountPointOf returns where the file system of a Directory is mounted. It returns "" for the root file system, and for any
 // other Store.
 func mountPointOf(store Store) string {
-	if group, ok := store.(groupStore); ok {
-		store = group.whole
-	}
 	d, ok := store.(directory)
 	path, err := filepath.Abs(d.located())
 	for ; ok && err == nil && path != filepath.Dir(path); path = filepath.Dir(path) {

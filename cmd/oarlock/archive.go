@@ -6,7 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -150,9 +150,8 @@ func runArchive(ctx context.Context, conf *config.Config, destination string, gr
 	}
 	var owner datadir.Owner
 	if !strings.Contains(destination, "://") {
-		if status.Archived && !isNew && isEmptyDirectory(destination) {
-			return fmt.Errorf("%s has no archive, but the cluster was archived before: mount the archive's disk; to begin "+
-				"another archive there, pass --new once", destination)
+		if err := refuseWrongDisk(ctx, store, status.Archived, isNew); err != nil {
+			return err
 		}
 		owner = service.OutputOwner(conf, destination)
 	}
@@ -197,11 +196,23 @@ func printExpiry(ctx context.Context, conf *config.Config, destination string, g
 	return printJSONIf(asJSON, view)
 }
 
-// isEmptyDirectory reports whether a directory is empty or absent, as it is below the mount point of a missing disk. The
-// archiver reports any other error.
-func isEmptyDirectory(path string) bool {
-	entries, err := os.ReadDir(path)
-	return len(entries) == 0 && osfile.IgnoreMissing(err) == nil
+// refuseWrongDisk returns an error if a directory is empty or absent, as it is below the mount point of a missing disk. It
+// also refuses a needless --new, which would disable that check for good in a service's command line.
+func refuseWrongDisk(ctx context.Context, directory archive.Store, wasArchived, isNew bool) error {
+	objects, err := directory.List(ctx, "")
+	isEmpty := len(objects) == 0 && osfile.IgnoreMissing(err) == nil // The archiver reports any other error.
+	hasArchive := slices.ContainsFunc(objects, func(o archive.Object) bool {
+		_, ok := archive.NameTime(o.Name)
+		return ok
+	})
+	switch {
+	case isNew && hasArchive:
+		return fmt.Errorf("%s already has an archive: to continue it, remove --new", directory)
+	case !isNew && wasArchived && isEmpty:
+		return fmt.Errorf("%s has no archive, but the cluster was archived before: mount the archive's disk; to begin "+
+			"another archive there, pass --new once", directory)
+	}
+	return nil
 }
 
 // awaitCluster waits until a server answers or ctx ends. It returns the cluster's id, and the status of the first archived group.

@@ -136,9 +136,12 @@ func TestEachGroupIsArchivedAndRolledBackOnItsOwn(t *testing.T) {
 	oarlock(t, "backup", c.path, filepath.Join(t.TempDir(), "nightly"), "--group", "3").succeeds(t)
 	oarlock(t, "archive", c.path, unmounted, "--group", "3").fails(t, exitFailed, "mount the archive's disk")
 	require.NoDirExists(t, unmounted)
+	require.NoError(t, os.MkdirAll(filepath.Join(unmounted, "lost+found"), 0o700))
+	oarlock(t, "archive", c.path, unmounted, "--group", "3").fails(t, exitFailed, "mount the archive's disk")
+	oarlock(t, "archive", c.path, dir, "--group", "3", "--new").fails(t, exitFailed, "remove --new")
 	second := exec.Command(binary, "archive", c.path, unmounted, "--group", "3", "--new")
 	defer runInBackground(t, second, second.Start).kill()
-	testcluster.Wait(t, "--new begins an archive", func() bool { return !isEmptyDirectory(unmounted) })
+	testcluster.Wait(t, "--new begins an archive", func() bool { return oarlock(t, "backup", "--info", unmounted).code == 0 })
 
 	oarlock(t, "archive", c.path, dir, "--group", "2").fails(t, exitFailed, "is the archive of group 3")
 	oarlock(t, "rollback", c.path, dir, confirm, "--group", "2").fails(t, exitFailed, "belongs to group 3")

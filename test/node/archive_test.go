@@ -1,6 +1,7 @@
 package oarlock_test
 
 import (
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -66,4 +67,43 @@ func TestApplicationIsRestoredAndRolledBackFromTheArchiveOfItsServer(t *testing.
 	after, err := archive.Check(ctx, archive.Directory(destination))
 	require.NoError(t, err)
 	require.Equal(t, before, after)
+}
+
+func TestServerBeginsNoSecondArchiveInItsEmptyDirectory(t *testing.T) {
+	t.Parallel()
+	ctx := testcluster.Context(t)
+	dir, address, m := t.TempDir(), freeAddress(t), wordsModel()
+	start := func(destination string) *oarlock.Node {
+		o := testOptions(t, dir, 1, address, m.New())
+		o.Settings["archive.directory"], o.Settings["archive.interval"] = destination, "20ms"
+		node, err := oarlock.Run(ctx, o)
+		require.NoError(t, err)
+		closeAtCleanup(t, node)
+		_, err = m.Propose(ctx, node, "hello")
+		require.NoError(t, err, "the server serves in any case")
+		return node
+	}
+	archiveIn := func(destination string) {
+		node := start(destination)
+		status, _ := node.Server().GroupStatus(1)
+		testcluster.Wait(t, "the write is archived", func() bool {
+			info, err := archive.Describe(ctx, archive.Directory(destination))
+			return err == nil && len(info.Ranges) > 0 && info.Ranges[len(info.Ranges)-1].Last >= status.Applied
+		})
+		require.NoError(t, node.Close())
+	}
+	first, away := filepath.Join(t.TempDir(), "archive"), filepath.Join(t.TempDir(), "disk")
+	archiveIn(first)
+	archiveIn(filepath.Join(t.TempDir(), "another"))
+
+	require.NoError(t, os.Rename(first, away))
+	node := start(first)
+	testcluster.Wait(t, "the refusal", func() bool {
+		return strings.Contains(strings.Join(node.Status().Problems, "\n"), first+" --new` until it logs")
+	})
+	require.NoError(t, node.Close())
+	require.NoDirExists(t, first)
+
+	require.NoError(t, os.Rename(away, first))
+	archiveIn(first)
 }

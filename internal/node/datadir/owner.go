@@ -28,4 +28,5 @@ func (o Owner) Is(other Owner) bool { return o.user == other.user }
 var ownNames = []string{
 	LogName, SnapshotsName, StateName, DamagedName, TimesName, PeersName, JoinedName, JoiningName, GroupsName, DamageName,
 	RepairName, RestoringName, RestoredName, ReplacedName, HostedName, MissedName, ShardsName, ProfileName, UsedIDsName,
+	ArchivedName,
 }

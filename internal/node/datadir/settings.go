@@ -16,6 +16,8 @@ const (
 	RevokedName = "revoked"
 	// BackupSettingName records the backup that the options named at the store's last start from a list.
 	BackupSettingName = "start-backup"
+	// ArchivedName lists the directories in which the server has archived.
+	ArchivedName = "archived-to"
 	// editedPrefix and a number name a generated configuration file that somebody has edited.
 	editedPrefix = ClusterFileName + ".edited-"
 )
@@ -45,6 +47,17 @@ func (d Dir) ForgetBackupSetting() error {
 		return err
 	}
 	return d.remove(BackupSettingName)
+}
+
+// SaveArchives durably replaces the list of directories in which the server has archived.
+func (d Dir) SaveArchives(paths []string) error { return d.writeJSON(ArchivedName, paths) }
+
+// Archives returns the value passed to SaveArchives, or nil.
+func (d Dir) Archives() (paths []string, err error) {
+	if _, err := d.readJSON(ArchivedName, &paths); err != nil {
+		return nil, err
+	}
+	return paths, nil
 }
 
 // KeepClusterFile moves the configuration file to an unused name. Unlike a copy, that also works if an editor has left the
