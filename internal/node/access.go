@@ -59,7 +59,7 @@ func (a *access) requireOwnUser(conn net.Conn) error {
 			a.logger.Warn("every user of this machine can connect; use a secret to prevent that", "reason", err)
 		})
 		return nil
-	case errors.Is(err, sockuser.ErrNoOwner):
+	case errors.Is(err, sockuser.ErrNoOwner), errors.Is(err, sockuser.ErrUnmapped):
 		return fmt.Errorf("cannot tell which user connects (%w); %s", err, otherUserAdvice)
 	case err != nil:
 		return wire.Reword(wire.ErrBusy, "cannot ask the kernel which user connects: %v", err)

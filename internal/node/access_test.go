@@ -33,6 +33,7 @@ func TestFailedLookupOfAUserIsRepeatedUntilItHasAResult(t *testing.T) {
 		{uid: os.Geteuid()},
 		{uid: os.Geteuid() + 1000, want: wire.ErrDenied},
 		{err: sockuser.ErrNoOwner, want: wire.ErrDenied},
+		{err: sockuser.ErrUnmapped, want: wire.ErrDenied},
 	} {
 		answer(0, syscall.EMFILE)
 		check := (&access{ownUserOnly: true}).RestrictClient(loopbackConn{}, nil)

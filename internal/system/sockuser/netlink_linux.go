@@ -19,6 +19,9 @@ const (
 	stateListen      = 10
 )
 
+// loopbackIndex is the index of the interface lo in every network namespace.
+const loopbackIndex = 1
+
 // socketID is struct inet_diag_sockid.
 type socketID struct {
 	LocalPort, RemotePort [2]byte
@@ -52,6 +55,8 @@ func askNetlink(s socket) (uid int, err error) {
 	}
 	id := &request.ID
 	id.Cookie = math.MaxUint64 // any socket
+	// A lookup without an interface misses a socket that is bound to one. A lookup with one also finds unbound sockets.
+	id.Interface = loopbackIndex
 	binary.BigEndian.PutUint16(id.LocalPort[:], s.local.Port())
 	binary.BigEndian.PutUint16(id.RemotePort[:], s.remote.Port())
 	copy(id.Local[:], s.local.Addr().AsSlice())

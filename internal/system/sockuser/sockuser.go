@@ -12,4 +12,6 @@ var (
 	ErrUnsupported = errors.New("the kernel does not tell which user has a socket")
 	// ErrNoOwner means that the other end is closed, or is not on this machine.
 	ErrNoOwner = errors.New("no process of this machine has the other end of the connection")
+	// ErrUnmapped means that the kernel has reported the id that stands for all users outside this process's user namespace.
+	ErrUnmapped = errors.New("the kernel reports its user as nobody, like every user outside the server's user namespace")
 )

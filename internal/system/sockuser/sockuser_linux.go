@@ -40,7 +40,13 @@ type resolver struct {
 var system = resolver{methods: []method{askNetlink, new(tableReader).owner}}
 
 func peer(local, remote netip.AddrPort) (uid int, err error) {
-	return system.owner(socketAt(remote, local))
+	if uid, err = system.owner(socketAt(remote, local)); err != nil {
+		return 0, err
+	}
+	if err := ownNamespace.refuseUnmapped(uid); err != nil {
+		return 0, err
+	}
+	return uid, nil
 }
 
 func (r *resolver) owner(s socket) (uid int, err error) {

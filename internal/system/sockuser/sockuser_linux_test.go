@@ -3,6 +3,7 @@
 package sockuser
 
 import (
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net"
@@ -85,6 +86,27 @@ func TestMethodsFindTheOwnerOfOpenSocketsOnly(t *testing.T) {
 			_, err := m(socketAt(own, own))
 			require.ErrorIs(t, err, ErrNoOwner, "%s: a listener is not the end of a connection", name)
 		}
+	}
+}
+
+func TestMethodsFindASocketThatIsBoundToTheLoopbackInterface(t *testing.T) {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	defer listener.Close()
+	dialer := net.Dialer{Control: func(_, _ string, raw syscall.RawConn) (err error) {
+		controlErr := raw.Control(func(fd uintptr) { err = syscall.BindToDevice(int(fd), "lo") })
+		return errors.Join(controlErr, err)
+	}}
+	dialed, err := dialer.Dial("tcp", listener.Addr().String())
+	if errors.Is(err, syscall.EPERM) {
+		t.Skip("before Linux 5.7, only root can bind a socket to an interface")
+	}
+	require.NoError(t, err)
+	defer dialed.Close()
+	for name, m := range workingMethods(t, listener) {
+		uid, err := m(endOf(dialed))
+		require.NoError(t, err, name)
+		require.Equal(t, os.Geteuid(), uid, name)
 	}
 }
 
