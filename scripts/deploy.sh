@@ -58,7 +58,8 @@ else
 	skip "systemd: no systemd-analyze (Debian: apt install systemd)"
 fi
 if docker compose version >/dev/null 2>&1; then
-	part "Compose: the file is valid" env OARLOCK_SECRET=unused docker compose -f deploy/compose/compose.yaml config
+	cp deploy/compose/compose.yaml "$scratch" && echo OARLOCK_SECRET=unused >"$scratch/.env"
+	part "Compose: the file is valid" docker compose -f "$scratch/compose.yaml" config
 else
 	skip "Compose: no docker compose"
 fi

@@ -19,6 +19,7 @@ import (
 type composeService struct {
 	Entrypoint, Command, Volumes []string
 	Environment                  map[string]string
+	EnvFile                      string `yaml:"env_file"`
 	Healthcheck                  struct{ Test []string }
 
 	local *strings.Replacer // replaces the container's addresses and paths with those of the test
@@ -29,6 +30,7 @@ type composeService struct {
 func readComposeServices(t *testing.T) map[string]*composeService {
 	content, err := os.ReadFile("../../deploy/compose/compose.yaml")
 	require.NoError(t, err)
+	require.NotContains(t, string(content), "$", "Compose would take a value from the shell")
 	var file struct{ Services map[string]*composeService }
 	require.NoError(t, yaml.Unmarshal(content, &file))
 	require.Len(t, file.Services, 3)
@@ -41,7 +43,8 @@ func readComposeServices(t *testing.T) map[string]*composeService {
 	}
 	volumes, secret := t.TempDir(), oarlock(t, "secret").succeeds(t)
 	for name, s := range file.Services {
-		require.Contains(t, s.Environment["OARLOCK_SECRET"], "${OARLOCK_SECRET:?", "Compose must refuse to start without it")
+		require.Equal(t, ".env", s.EnvFile)
+		require.NotContains(t, s.Environment, "OARLOCK_SECRET", "Compose would prefer that to the file")
 		s.Environment["OARLOCK_SECRET"] = secret
 		require.Len(t, s.Volumes, 1)
 		volume, mountPoint, _ := strings.Cut(s.Volumes[0], ":")

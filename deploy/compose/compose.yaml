@@ -13,8 +13,9 @@ x-server: &server
     - --members=1@oarlock-1:4501,2@oarlock-2:4501,3@oarlock-3:4501
     - --data=/data/server
     - --listen=0.0.0.0:4501
+  # The file has OARLOCK_SECRET. A substitution would prefer the shell's variable, which may be a client's token.
+  env_file: .env
   environment:
-    OARLOCK_SECRET: ${OARLOCK_SECRET:?put a line from `oarlock secret` into the file .env}
     OARLOCK_CONFIG: /data/server/cluster.toml # for `docker compose exec oarlock-1 oarlock status`
   restart: unless-stopped
   stop_grace_period: 15s # longer than timing.close_timeout
