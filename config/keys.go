@@ -212,6 +212,8 @@ func (c *Config) set(key, value string) (wrong string) {
 	}
 	if wrong != "" {
 		c.Members = c.Members[:members]
+	} else if key == "cluster.id" && node.CheckNewClusterName(value) != nil {
+		c.refusedName = value
 	}
 	return wrong
 }

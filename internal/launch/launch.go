@@ -106,6 +106,9 @@ func (o Options) formatInitialMember(c *config.Config) error {
 	if err := node.CheckFormat(spec); err != nil { // The file may belong to a store whose log is not mounted.
 		return err
 	}
+	if spec.NameRefusal != nil {
+		return fmt.Errorf("oarlock: %w", spec.NameRefusal)
+	}
 	// Save the configuration file before formatting: both Create and Start would refuse a store without that file.
 	if err := o.saveConfig(c); err != nil {
 		return err

@@ -21,6 +21,9 @@ func (o Options) spec(c *config.Config) (*node.Spec, error) {
 	if err := o.checkListener(spec); err != nil {
 		return nil, err
 	}
+	if spec.NameRefusal == nil && node.ClusterNamed(o.Cluster) == spec.Cluster {
+		spec.NameRefusal = node.CheckNewClusterName(o.Cluster)
+	}
 	spec.OpensState = spec.OpensState || o.Node.OpenMachine != nil
 	return spec, spec.UsePort(o.Listener, o.Dial)
 }

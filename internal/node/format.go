@@ -16,6 +16,9 @@ func Format(s *Spec) error {
 	if err := CheckFormat(s); err != nil {
 		return err
 	}
+	if formatted, err := s.Self.Dir.HasStore(); err == nil && !formatted && s.NameRefusal != nil { // FormatStore reports the other cases.
+		return s.NameRefusal
+	}
 	return FormatStore(s, raft.StoreID{})
 }
 

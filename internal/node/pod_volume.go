@@ -152,6 +152,9 @@ func (s *Spec) foundCluster(ctx context.Context, logger *slog.Logger) error {
 		}
 		return s.formatToJoin(ctx, logger)
 	}
+	if s.NameRefusal != nil { // The volume must not record that cluster.
+		return s.NameRefusal
+	}
 	first := *s
 	if first.Cluster.IsZero() {
 		_, _ = rand.Read(first.Cluster[:]) // rand.Read never returns an error.
