@@ -13,7 +13,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// This file keeps a removed server with a list from adding itself again (design/node.md#removed-servers).
+// This file keeps a removed server from adding itself again (design/node.md#removed-servers).
 
 // loadUsedIDs makes the server report the ids that it has saved or copied.
 func (s *Server) loadUsedIDs() {
@@ -65,31 +65,38 @@ func (s *Spec) copyUsedIDs(answers listAnswers) error {
 	return s.Self.Dir.SaveUsedIDs(used)
 }
 
+// knowID reports whether any of the servers knows the id as that of a present or former member.
+func (answers listAnswers) knowID(id raft.ServerID) bool {
+	return slices.ContainsFunc(answers, func(a remote.Answer) bool { return slices.Contains(a.UsedIDs, id) })
+}
+
 // requireUnusedID returns a *waitError if this server, which is not a member, has been one.
 func (s *Spec) requireUnusedID(answers listAnswers) error {
-	if !slices.ContainsFunc(answers, func(a remote.Answer) bool { return slices.Contains(a.UsedIDs, s.Self.ID) }) {
+	if !answers.knowID(s.Self.ID) {
 		return nil
 	}
 	return &waitError{reason: fmt.Sprintf("server %d was removed from the cluster, so it does not join by itself: "+
 		"stop it, or, to add it again, run %s", s.Self.ID, s.addAdvice())}
 }
 
-// refuseRemovedJoiner is requireUnusedID for a server that has a store. An operator may have removed it before it has learned
-// of its addition, or while it waited to replace its lost store.
-func (s *Spec) refuseRemovedJoiner(ctx context.Context, m raft.Membership) error {
-	if _, isMember := m.Member(s.Self.ID); isMember || s.List == nil {
+// refuseRemovedJoiner is requireUnusedID for a server that has a store, and is about to ask for its addition. m has the
+// cluster's members. A server with a list may have been removed before it has finished its join.
+func (n *Node) refuseRemovedJoiner(ctx context.Context, m raft.Membership, addresses []string) error {
+	s := n.spec
+	if _, isMember := m.Member(n.id); isMember || s.Pod != nil {
 		return nil
 	}
-	answers, err := s.surveyList(ctx)
-	if err != nil {
-		return err
-	}
-	if err := s.requireUnusedID(answers); err != nil {
-		return err
-	}
-	silent := slices.DeleteFunc(slices.Clone(m.Voters), func(voter raft.Member) bool { return answers.of(voter.ID) != nil })
-	if 2*len(silent) >= len(m.Voters) {
-		return fmt.Errorf("%w: %w", wire.ErrBusy, answers.silent(silent, "a majority must confirm that this server was not removed"))
+	addresses = slices.Concat(addresses, s.otherClientAddresses())
+	slices.Sort(addresses)
+	answers := listAnswers(probe(ctx, n.clientOptions.Dial, slices.Compact(addresses), s.Cluster))
+	switch {
+	case !answers.showCluster():
+		return fmt.Errorf("%w: no member has confirmed that the id %d is unused", wire.ErrBusy, n.id)
+	case s.List != nil:
+		return s.requireUnusedID(answers)
+	case answers.knowID(n.id):
+		return fmt.Errorf("%w: server %d has been a member before; stop starting it, or join with a new id and an empty data "+
+			"directory; to add it again, start it without joining, and run %s", ErrRemoved, n.id, s.addAdvice())
 	}
 	return nil
 }

@@ -40,9 +40,6 @@ func (c *removals) join() {
 func (c *removals) remove() {
 	order := c.Running()
 	c.random.Shuffle(len(order), func(i, j int) { order[i], order[j] = order[j], order[i] })
-	if len(order) < 3 {
-		return
-	}
 	if len(order) > 3 && c.random.IntN(2) == 0 {
 		c.Stop(order[2])
 		defer c.run(order[2])
@@ -53,11 +50,11 @@ func (c *removals) remove() {
 	c.removed = append(c.removed, order[0])
 }
 
-// addAgain follows the advice of a removed server.
+// addAgain follows the advice of a removed server. The first one stays out for the whole test.
 func (c *removals) addAgain() {
-	if len(c.removed) > 0 {
-		id, adder := c.removed[0], c.pick()
-		c.removed = c.removed[1:]
+	if len(c.removed) > 1 {
+		id, adder := c.removed[1], c.pick()
+		c.removed = slices.Delete(c.removed, 1, 2)
 		c.run(id)
 		c.requireWaiting(id, "oarlock member add")
 		require.NoError(c.t, c.Nodes[adder].Add(c.ctx, oarlock.Member{ID: id, Address: c.Address(id)}))
@@ -76,9 +73,6 @@ func (c *removals) restartAll() {
 
 // replaceAllDisks leaves no store that has seen a removed server.
 func (c *removals) replaceAllDisks() {
-	if len(c.Running()) < 3 {
-		return
-	}
 	for _, id := range c.Running() {
 		c.Stop(id)
 		c.loseDisks(id)
@@ -113,6 +107,10 @@ func TestRemovedServerStaysOutAfterAnySequenceOfChanges(t *testing.T) {
 	steps := []func(){c.join, c.remove, c.addAgain, c.restartAll, c.replaceAllDisks, c.remove}
 	for _, step := range random.Perm(2 * len(steps)) {
 		c.verify()
+		for len(c.Running()) < 3 {
+			[]func(){c.join, c.addAgain}[random.IntN(2)]()
+			c.requireOneHistory()
+		}
 		t.Logf("step %d with the members %v", step%len(steps), c.Running())
 		steps[step%len(steps)]()
 	}
@@ -141,5 +139,25 @@ func TestUnfinishedJoinDoesNotUndoARemoval(t *testing.T) {
 	require.Len(t, c.Nodes[1].Status().Members, 2)
 
 	require.NoError(t, c.Nodes[1].Add(c.ctx, oarlock.Member{ID: 3, Address: c.Address(3)}))
+	c.requireOneHistory()
+}
+
+func TestJoinRefusesARemovedServerWithAnEmptyDirectory(t *testing.T) {
+	slowtest.Mark(t)
+	c := newListedCluster(t, 1)
+	c.Add(1)(oarlock.Create(c.options(1)))
+	require.NoError(t, c.Add(2)(oarlock.Join(c.ctx, c.options(2), c.Address(1))).Leave(c.ctx))
+	c.Stop(1, 2)
+	c.loseDisks(2)
+	c.Add(1)(oarlock.Start(c.options(1)))
+	for range 2 { // The first attempt leaves a store.
+		_, err := oarlock.Join(c.ctx, c.options(2), c.Address(1))
+		require.ErrorIs(t, err, oarlock.ErrRemoved)
+	}
+	require.Len(t, c.Nodes[1].Status().Members, 1)
+
+	joiner := c.Add(2)(oarlock.Start(c.options(2)))
+	member := oarlock.Member{ID: 2, Address: c.Address(2), Store: joiner.Server().Status().Identity.Store}
+	require.NoError(t, c.Nodes[1].Add(c.ctx, member))
 	c.requireOneHistory()
 }
