@@ -77,17 +77,23 @@ func (a *serverArchiver) run(ctx context.Context, from *client.Client, logger *s
 			return err
 		}
 	}
-	// Run reports no problem after its first write, and when it stands by. It has then accepted the directory's contents.
-	o.Problem = func(err error) {
-		if err == nil && !isKnown {
-			var failure error
-			if isKnown, failure = a.remember(ctx, known); failure != nil {
-				logger.Warn("cannot record where the server archives", "error", failure)
-			}
+	// Run reports nil after its first write, and when it stands by. It has then accepted the directory's contents.
+	noteOutcome := func(outcome error) {
+		if outcome != nil || isKnown {
+			return
 		}
+		var err error
+		if isKnown, err = a.remember(context.WithoutCancel(ctx), known); err != nil {
+			logger.Warn("cannot record where the server archives", "error", err)
+		}
+	}
+	o.Problem = func(err error) {
+		noteOutcome(err)
 		problem(err)
 	}
-	return archive.Run(ctx, from, a.store, o)
+	err := archive.Run(ctx, from, a.store, o)
+	noteOutcome(err) // It may have stored only a full backup.
+	return err
 }
 
 func (a *serverArchiver) isEmpty(ctx context.Context) (bool, error) {

@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"syscall"
 	"testing"
@@ -70,4 +71,25 @@ func TestNodeOfAListRestoresAnEarlierState(t *testing.T) {
 			require.Equal(t, "early\n", oarlock(t, "kv", "-c", c.config(1), "get", "k").succeeds(t))
 		}
 	}
+}
+
+func TestAdvisedCommandBeginsANewArchiveForAServer(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	c := newListCluster(t, "shop", 1)
+	archived, settings := filepath.Join(c.dir, "archive"), c.settings("[archive]\ndirectory = 'archive'\ninterval = '50ms'")
+	server := c.start(1, settings)
+	server.awaitLog("stored a full backup")
+	require.Zero(t, server.terminate())
+	require.NoError(t, os.RemoveAll(archived))
+
+	server = c.start(1, settings)
+	server.awaitLog(fmt.Sprintf("run `oarlock archive %s %s --new` until it logs `stored a full backup`", c.config(1), archived))
+	require.NoDirExists(t, archived)
+	archiver := runUntilTestEnds(t, exec.Command(binary, "archive", c.config(1), archived, "--new"))
+	archiver.awaitLog("stored a full backup")
+	require.Zero(t, archiver.terminate())
+
+	require.Zero(t, server.terminate()) // A restart saves the wait for the server's next attempt.
+	c.start(1, settings).awaitLog("msg=archiving")
 }
