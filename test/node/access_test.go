@@ -146,6 +146,8 @@ func TestKeyOfServerHasAccessOnlyWhileAMemberUsesIt(t *testing.T) {
 
 	c.loseDisks(2)
 	c.run(2)
+	c.requireWaiting(2, removedReason)
+	require.NoError(t, c.Nodes[1].Add(c.ctx, c.members[1]))
 	c.requireOneHistory()
 	require.NoError(t, c.ask(1, second, snapshot))
 

@@ -222,7 +222,7 @@ static void join_covers_or_reports_every_group(void) {
     OK(oar_server_leave(members[2].server, WAIT_MAX));
     EVENTUALLY(oar_server_group_info(members[0].server, 2, &info) == OAR_OK && info.voters == 1);
     oar_node_options n = node_options(1);
-    n.flags = OAR_NODE_DEFAULT_GROUP_ONLY;
+    n.id = 4, n.flags = OAR_NODE_DEFAULT_GROUP_ONLY; /* A removed id cannot join again. */
     OK(oar_server_join(open_with(1, n, &machine_full), members[0].address, 0, WAIT_MAX));
     CHECK(!has_problem(1, "but not groups"));
     OK(oar_server_leave(members[1].server, WAIT_MAX));
