@@ -251,7 +251,7 @@ func (s *Server) writeBackupHeader(b *openBackup, meta raft.SnapshotMeta, moment
 	info := backup.Info{Cluster: id.Cluster, Server: id.Server, Taken: b.began, Snapshot: meta, Last: b.last, Moments: moments}
 	info.Application, info.Version = apply.Application(g.replica.Options.StateMachine)
 	info.Unnamed, info.History = info.Application == "", g.status().History
-	info.Revocations = s.revocations.viewFor(b.group).Encoded
+	info.Revocations = s.revocations.viewFor(b.group).ForBackup()
 	b.log, b.copyBuffer = s.options.Log, make([]byte, backupPieceBytes)
 	b.writer, err = backup.NewWriter(&b.written, info)
 	return err

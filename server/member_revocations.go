@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -135,6 +136,7 @@ func (s *Server) exchangeRevocations() {
 }
 
 func (s *Server) askForRevocations(survey uint64, group raft.GroupID, ask revocation.Ask) {
+	ask.Notice.Damaged = ask.Notice.Damaged || s.revocations.isJoining.Load()
 	request := wire.SurveyRequest{Survey: survey, Revocations: true, List: &ask.Notice}
 	s.options.Transport.Send(s.appendNotice(nil, group, ask.To, replica.TopicSurvey, &request))
 }
@@ -145,13 +147,14 @@ func (r *revocations) answer(from raft.ServerID, request *wire.RevocationNotice,
 		return nil
 	}
 	if request == nil { // A server of 0.11.0 joins.
-		report.Revoked = append(r.keeper.View().List.Revoked(), r.credentials.LinesToCopy()...)
+		report.Revoked = append(slices.DeleteFunc(r.keeper.View().List.Revoked(), r.credentials.IsOfServer), r.credentials.LinesToCopy()...)
 		return nil
 	}
 	if request.Joins {
 		report.Revoked = r.credentials.LinesToCopy()
 	}
 	response, err := r.exchange.Receive(time.Now(), from, request)
+	response.Damaged = response.Damaged || r.isJoining.Load()
 	report.List = &response
 	chans.Notify(r.wake)
 	return err
@@ -160,7 +163,7 @@ func (r *revocations) answer(from raft.ServerID, request *wire.RevocationNotice,
 // receive handles the response to a survey that has asked for revocations.
 func (r *revocations) receive(report *wire.ReplicaReport) error {
 	if report.List == nil {
-		r.keeper.Merge(r.credentials.ListOf(report.Revoked), true)
+		r.keeper.Merge(r.credentials.ListOf(report.Revoked), false)
 	}
 	_, err := r.exchange.Receive(time.Now(), report.Server, report.List)
 	chans.Notify(r.wake)
@@ -181,6 +184,9 @@ func (s *Server) inheritRevocations(group raft.GroupID, from raft.Member) bool {
 		select {
 		case report := <-responses:
 			err := errors.Join(r.receive(&report), r.credentials.CopyLines(report.Revoked), r.keeper.Save())
+			if report.List != nil && report.List.Damaged { // This server would then pass its own list off as the cluster's.
+				err = errors.Join(err, fmt.Errorf("the revoked names of server %d are damaged; see its status", from.ID))
+			}
 			s.SetProblem("inherited revocations", err)
 			if err == nil {
 				return true
@@ -204,10 +210,9 @@ func (s *Server) submitRevoke(body []byte, c *clients.Call) {
 	}
 	caller := c.Conn()
 	s.pool.run(func() {
-		result, err := s.revoke(request, caller)
-		if err != nil {
-			c.Complete(nil, err)
-			return
+		result, refusal := s.revoke(request, caller)
+		if refusal != nil {
+			result = wire.RevokeResult{Refusal: refusal.Error()}
 		}
 		c.Complete(wire.EncodeClientValue(result))
 	})
@@ -217,14 +222,14 @@ func (s *Server) revoke(request wire.RevokeRequest, caller net.Conn) (result wir
 	r, isChange := &s.revocations, len(request.Names) > 0
 	switch list := s.list.Load(); {
 	case r.credentials == nil && isChange:
-		return result, wire.Reword(ErrChangeImpossible, "the server has neither a secret nor certificates that oarlock manages")
+		return result, errors.New("the server has neither a secret nor certificates that oarlock manages")
 	case r.credentials == nil:
 		return wire.RevokeResult{List: s.revocations.viewFor(raft.DefaultGroup).Encoded, Open: true}, nil
 	case list != nil && list.Waiting:
-		return result, fmt.Errorf("%w: the server has no store yet", ErrNotReady)
+		return result, errors.New("the server has no store yet")
 	}
 	if result, err = r.credentials.Resolve(request, caller); err != nil {
-		return result, wire.Reword(ErrChangeImpossible, "%v", err)
+		return result, err
 	}
 	if request.Lift {
 		r.keeper.Lift(result.Names)
@@ -235,8 +240,13 @@ func (s *Server) revoke(request wire.RevokeRequest, caller net.Conn) (result wir
 		err = r.keeper.Save()
 	}
 	if err != nil {
-		return result, wire.Reword(ErrChangeImpossible, "%v", err)
+		return result, err
 	}
-	result.List, result.Vanished = r.keeper.View().Encoded, r.keeper.Vanished()
+	view := r.keeper.View()
+	result.List, result.Vanished = view.Encoded, r.keeper.Vanished()
+	result.OfServers = slices.DeleteFunc(view.List.Revoked(), func(name string) bool { return !r.credentials.IsOfServer(name) })
+	if view.Damage != nil {
+		result.Doubts = append(result.Doubts, fmt.Sprintf("the list of server %d is damaged, and may lack names", s.shared.Identity().Server))
+	}
 	return result, nil
 }

@@ -122,8 +122,13 @@ func (r *revokeCommand) report(outcomes []admin.RevokeOutcome) error {
 		}
 	}
 	if len(done) == 0 {
+		differs := func(o admin.RevokeOutcome) bool { return o.Result.Refusal != outcomes[0].Result.Refusal }
+		if len(outcomes) > 0 && outcomes[0].Result.Refusal != "" && !slices.ContainsFunc(outcomes, differs) {
+			return outcomes[0].Err
+		}
 		return errors.Join(failures...)
 	}
+	printDoubts(done)
 	if len(r.request.Names) == 0 {
 		for _, failure := range failures {
 			fmt.Fprintf(stderr, "warning: %v\n", failure)
@@ -148,7 +153,7 @@ func (r *revokeCommand) describeFailure(o admin.RevokeOutcome, err error) error 
 		return fmt.Errorf("%s: %w", o.Address, err)
 	case errors.Is(err, admin.ErrNoRevocations):
 		return fmt.Errorf("server %d %s: %w; edit that file, or upgrade the server", o.Server, lack, err)
-	case errors.Is(err, wire.ErrNotSent):
+	case errors.Is(err, wire.ErrNotSent) && len(r.request.Names) > 0:
 		return fmt.Errorf("server %d %s, until it reaches another server: %w", o.Server, lack, err)
 	}
 	return fmt.Errorf("server %d %s: %w", o.Server, lack, err)
@@ -170,13 +175,21 @@ func (r *revokeCommand) printChange(list revocation.List, done []admin.RevokeOut
 			err = errors.Join(err, fmt.Errorf("%q was never revoked; `oarlock revoke` lists the names", name))
 		}
 	}
-	for _, doubt := range result.Doubts {
-		fmt.Fprintf(stderr, "warning: %s\n", doubt)
-	}
 	if result.Certificates && r.mayNameServer && !r.request.Lift {
 		fmt.Fprintf(stderr, "note: this shuts out only clients; a server's certificate must be in %s on every server\n", authority.RevokedFile)
 	}
 	return err
+}
+
+func printDoubts(done []admin.RevokeOutcome) {
+	var doubts []string
+	for _, o := range done {
+		doubts = append(doubts, o.Result.Doubts...)
+	}
+	slices.Sort(doubts)
+	for _, doubt := range slices.Compact(doubts) {
+		fmt.Fprintf(stderr, "warning: %s\n", doubt)
+	}
 }
 
 // printRevoked prints lines that a file of revoked names accepts.
@@ -184,12 +197,15 @@ func printRevoked(list revocation.List, done []admin.RevokeOutcome) error {
 	for _, name := range list.Revoked() {
 		var remarks []string
 		if at := time.UnixMilli(int64(list[name].Revoked)); at.Year() > 2000 { // A lower stamp is only a count.
-			remarks = append(remarks, "since "+at.UTC().Format(time.RFC3339))
+			remarks = append(remarks, "revoked at "+at.UTC().Format(time.RFC3339))
 		}
 		for _, o := range done {
 			if slices.Contains(o.Result.Vanished, name) {
 				remarks = append(remarks, fmt.Sprintf("has vanished from the file of server %d", o.Server))
 			}
+		}
+		if slices.ContainsFunc(done, func(o admin.RevokeOutcome) bool { return slices.Contains(o.Result.OfServers, name) }) {
+			name, remarks = "# "+name, append(remarks, "matches a server, but applies only to clients")
 		}
 		if len(remarks) > 0 {
 			name += " # " + strings.Join(remarks, "; ")

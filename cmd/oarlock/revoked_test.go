@@ -94,7 +94,7 @@ func TestRevokeWorksWithoutAMajorityAndNamesTheServersThatItHasMissed(t *testing
 
 	second.kill()
 	revoke(servers, "laptop").fails(t, exitNoResult, "server 2 may still admit the client")
-	require.Regexp(t, `^laptop # since 20.*\n$`, revoke(servers).succeeds(t))
+	require.Regexp(t, `^laptop # revoked at 20.*\n$`, revoke(servers).succeeds(t))
 	servers.start(c.args(2)...)
 	servers.run("member", "wait", c.address(1)).succeeds(t)
 	testcluster.Wait(t, "the refusal", func() bool {

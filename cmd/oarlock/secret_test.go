@@ -265,5 +265,5 @@ func TestRestoreKeepsTheRevocationsOfTheBackupAndThoseBesideTheSecret(t *testing
 		servers.token(name).run("kv", "put", "-c", c.address(1), "k", "v", "--timeout", "1s").fails(t, exitNoResult, "the token is probably revoked")
 	}
 	servers.token("app").run("kv", "put", "-c", c.address(1), "k", "v").succeeds(t)
-	require.Contains(t, servers.run("member", "wait", c.address(1)).stderr, "check `oarlock revoke`")
+	require.Contains(t, servers.run("member", "wait", c.address(1)).stderr, "repeat `oarlock revoke NAME`")
 }

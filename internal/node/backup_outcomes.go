@@ -133,7 +133,7 @@ func (s *Server) describeRestore() string {
 	if s.certificates == nil {
 		return s.backups.restored
 	}
-	return s.backups.restored + "; if you have revoked a client since then, check `oarlock revoke`"
+	return s.backups.restored + "; if you have revoked a client since then, repeat `oarlock revoke NAME`"
 }
 
 func (s *Server) describeBackups() (reports []string, source string) {

@@ -106,16 +106,11 @@ func EmptyState(group raft.GroupID, bootstrap raft.Birth) raft.SnapshotMeta {
 }
 
 // DescribeBackup completes the description of a stopped server's backup with the application that the first of the stores
-// records, and with the names that any of them or revoked has. A damaged record must not prevent a recovery, so it counts as missing.
-func DescribeBackup(info *backup.Info, revoked revocation.List, stores ...persistentlog.Snapshots) error {
-	for _, store := range stores {
-		if records, ok := store.(persistentlog.Records); ok && info.Snapshot.Group == raft.DefaultGroup {
-			list, err := revocation.Read(records)
-			if err != nil && !errors.Is(err, persistentlog.ErrDamaged) {
-				return err
-			}
-			revoked = revoked.Merge(list)
-			info.Revocations = revoked.Encode()
+// records, and with the names that any of them or revoked has. A damaged record must not prevent a recovery.
+func DescribeBackup(info *backup.Info, revoked revocation.List, stores ...persistentlog.Snapshots) (err error) {
+	if info.Snapshot.Group == raft.DefaultGroup {
+		if info.Revocations, err = mergeRevocations(revoked, stores); err != nil {
+			return err
 		}
 	}
 	for _, store := range stores {
@@ -128,6 +123,26 @@ func DescribeBackup(info *backup.Info, revoked revocation.List, stores ...persis
 		}
 	}
 	return nil
+}
+
+func mergeRevocations(revoked revocation.List, stores []persistentlog.Snapshots) ([]byte, error) {
+	var hasDamaged, hasIntact bool
+	for _, store := range stores {
+		records, ok := store.(persistentlog.Records)
+		if !ok {
+			continue
+		}
+		list, err := revocation.Read(records)
+		if err != nil && !errors.Is(err, persistentlog.ErrDamaged) {
+			return nil, err
+		}
+		hasDamaged, hasIntact = hasDamaged || err != nil, hasIntact || err == nil && len(list) > 0
+		revoked = revoked.Merge(list)
+	}
+	if hasDamaged && !hasIntact {
+		revoked = revoked.Incomplete()
+	}
+	return revoked.Encode(), nil
 }
 
 // BackupMachine writes the state of a state machine to a backup file.

@@ -18,6 +18,8 @@ type Credentials interface {
 	ListOf(lines []string) List
 	// LinesToCopy returns the lines that a joining server needs in its own file, because they may revoke a server.
 	LinesToCopy() []string
+	// IsOfServer reports whether a name is known to match a server's certificate. In a file, it would shut out that server.
+	IsOfServer(name string) bool
 	// CopyLines adds another server's LinesToCopy to the file of this one.
 	CopyLines(lines []string) error
 }

@@ -14,7 +14,7 @@ import (
 )
 
 // BytesMax limits the list when a server adds a name. Merges ignore it, so a record must have room for several times as much.
-const BytesMax = 256 << 10
+const BytesMax = 288 << 10
 
 // ErrFull reports that the list has no room for another name.
 var ErrFull = errors.New("the cluster's list of revoked names is full; put further names into the file of every server")
@@ -26,6 +26,14 @@ type View struct {
 	Digest  uint64
 	// Damage is set while the list may lack names, because the stored one was unreadable.
 	Damage error
+}
+
+// ForBackup returns the list as a backup must carry it.
+func (v *View) ForBackup() []byte {
+	if v.Damage != nil {
+		return v.List.Incomplete().Encode()
+	}
+	return v.Encoded
 }
 
 // A Keeper holds the list of one server, and what that server has read in its files. It is safe for concurrent use.
@@ -147,14 +155,14 @@ func (k *Keeper) Lift(names []string) {
 	_ = k.change(func(d *draft) error { // The edit cannot fail.
 		for _, name := range names {
 			if e, isListed := d.old[name]; isListed {
-				d.added[name] = Entry{Lifted: e.Revoked}
+				d.added[name] = Entry{Lifted: e.Revoked, Lines: uint64(k.lines[name])}
 			}
 		}
 		return nil
 	})
 }
 
-// Merge adds a peer's list. isComplete is false if that peer's list is damaged too.
+// Merge adds a peer's list. isComplete is false if that peer may not have the cluster's list either.
 func (k *Keeper) Merge(list List, isComplete bool) {
 	_ = k.change(func(d *draft) error { // The edit cannot fail.
 		d.added, d.isComplete = list, isComplete
@@ -176,18 +184,20 @@ const (
 // left out some of them.
 func (k *Keeper) ReadLines(now time.Time, lines map[string]int, age Age) (err error) {
 	_ = k.change(func(d *draft) error { // The edit cannot fail.
-		if !k.hasRead {
-			age, k.hasRead = WrittenEarlier, true
+		isFirstRead := !k.hasRead
+		if isFirstRead && len(d.old) > 0 {
+			k.markUnsaved()
 		}
+		k.hasRead = true
 		for _, name := range slices.Sorted(maps.Keys(lines)) {
 			if lines[name] <= k.lines[name] {
 				continue
 			}
 			stamp := uint64(OldestStamp)
-			switch age {
-			case WrittenNow:
+			switch mayPrecedeLift := isFirstRead && uint64(lines[name]) <= d.old[name].Lines; {
+			case age == WrittenNow:
 				stamp = d.stampAt(now, name)
-			case WrittenWhileStopped: // A higher stamp would outrank a lift that the server has missed.
+			case age == WrittenWhileStopped && !mayPrecedeLift: // A higher stamp would outrank a lift that the server has missed.
 				stamp = d.old[name].Lifted + 1
 			}
 			if !d.revoke(name, stamp) {

@@ -40,15 +40,16 @@ func (d *disk) WriteRecord(_ raft.GroupID, _ string, value []byte) error {
 var someTime = time.Unix(2e9, 0)
 
 func open(t *testing.T, d *disk, lines map[string]int) *Keeper {
-	k, err := Open(d, 100)
+	k, err := Open(d, 130)
 	require.NoError(t, err)
 	require.NoError(t, k.ReadLines(someTime, lines, WrittenWhileStopped))
 	return k
 }
 
 func TestEncodedListNeverChanges(t *testing.T) {
-	list := List{"b": {Revoked: 2, Lifted: 1}, "a": {Revoked: 1}}
-	const want = "9293a161cf0000000000000001cf000000000000000093a162cf0000000000000002cf0000000000000001"
+	list := List{"b": {Revoked: 2, Lifted: 1, Lines: 3}, "a": {Revoked: 1}}
+	const upper = "cf00000000000000"
+	const want = "9294a161" + upper + "01" + upper + "00" + upper + "00" + "94a162" + upper + "02" + upper + "01" + upper + "03"
 	require.Equal(t, want, fmt.Sprintf("%x", list.Encode()))
 	decoded, err := Decode(list.Encode())
 	require.NoError(t, err)
@@ -68,6 +69,9 @@ func TestLiftOutlastsOldLinesButNoNewOne(t *testing.T) {
 	restored := new(disk)
 	require.NoError(t, Restore(restored, k.View().Encoded))
 	require.Empty(t, open(t, restored, lines).View().List.Revoked(), "a restore")
+	require.Equal(t, []string{"app"}, open(t, restored, map[string]int{"app": 2}).View().List.Revoked(), "a line after the backup")
+	require.NoError(t, open(t, restored, nil).Save())
+	require.Equal(t, []string{"app"}, open(t, restored, lines).View().List.Revoked(), "a line after the restore")
 
 	require.NoError(t, k.ReadLines(someTime, nil, WrittenNow))
 	require.NoError(t, k.ReadLines(someTime, lines, WrittenNow))
@@ -113,6 +117,10 @@ func TestFailedSaveIsRepeatedAndDamageOutlastsARestart(t *testing.T) {
 	k.Merge(nil, false)
 	require.NoError(t, k.Save())
 	require.ErrorIs(t, open(t, d, nil).View().Damage, persistentlog.ErrDamaged)
+	restored := new(disk)
+	require.NoError(t, Restore(restored, k.View().ForBackup()))
+	require.ErrorIs(t, open(t, restored, nil).View().Damage, persistentlog.ErrDamaged)
+	require.Equal(t, []string{"b"}, open(t, restored, nil).View().List.Revoked())
 	require.NoError(t, k.Revoke(someTime, []string{"a"}))
 	require.NoError(t, k.Save())
 	require.NoError(t, open(t, d, nil).View().Damage)

@@ -3,6 +3,7 @@
 package revocation
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
@@ -18,6 +19,7 @@ import (
 type Entry struct {
 	Revoked uint64 // the stamp of the latest revocation
 	Lifted  uint64 // the stamp of the latest revocation that was lifted
+	Lines   uint64 // the most lines with the name that a server had at that lift
 }
 
 // IsRevoked reports whether the name is refused.
@@ -34,10 +36,22 @@ func (l List) Merge(other List) List {
 	merged := make(List, len(l))
 	maps.Copy(merged, l)
 	for name, e := range other {
-		merged[name] = Entry{Revoked: max(e.Revoked, l[name].Revoked), Lifted: max(e.Lifted, l[name].Lifted)}
+		own := l[name]
+		hasLaterLift := cmp.Or(cmp.Compare(e.Lifted, own.Lifted), cmp.Compare(e.Lines, own.Lines)) > 0
+		if hasLaterLift {
+			own.Lifted, own.Lines = e.Lifted, e.Lines
+		}
+		own.Revoked = max(own.Revoked, e.Revoked)
+		merged[name] = own
 	}
 	return merged
 }
+
+// incompleteName is a name that no client has. In a backup, it marks a list that may lack names.
+const incompleteName = ""
+
+// Incomplete returns the list with a mark. A server that is restored with it treats its list as damaged.
+func (l List) Incomplete() List { return l.Merge(List{incompleteName: {Revoked: OldestStamp}}) }
 
 // Revoked returns the names that are refused, in ascending order.
 func (l List) Revoked() []string {
@@ -46,13 +60,13 @@ func (l List) Revoked() []string {
 
 // encodedEntry is an element of an encoded list (docs/spec/formats.md).
 type encodedEntry struct {
-	_msgpack        struct{} `msgpack:",as_array"` //nolint:unused // The tag chooses the encoding.
-	Name            string
-	Revoked, Lifted uint64
+	_msgpack               struct{} `msgpack:",as_array"` //nolint:unused // The tag chooses the encoding.
+	Name                   string
+	Revoked, Lifted, Lines uint64
 }
 
 // entryOverheadBytes is about what an encoded entry needs beside its name.
-const entryOverheadBytes = 22
+const entryOverheadBytes = 31
 
 // Encode returns the same bytes for equal lists, and nil for an empty one.
 func (l List) Encode() []byte {
@@ -61,7 +75,7 @@ func (l List) Encode() []byte {
 	}
 	var entries []encodedEntry
 	for _, name := range slices.Sorted(maps.Keys(l)) {
-		entries = append(entries, encodedEntry{Name: name, Revoked: l[name].Revoked, Lifted: l[name].Lifted})
+		entries = append(entries, encodedEntry{Name: name, Revoked: l[name].Revoked, Lifted: l[name].Lifted, Lines: l[name].Lines})
 	}
 	encoded, err := msgpack.Marshal(entries)
 	if err != nil {
@@ -80,7 +94,7 @@ func Decode(encoded []byte) (List, error) {
 	}
 	l := make(List, len(entries))
 	for _, e := range entries {
-		l[e.Name] = Entry{Revoked: e.Revoked, Lifted: e.Lifted}
+		l[e.Name] = Entry{Revoked: e.Revoked, Lifted: e.Lifted, Lines: e.Lines}
 	}
 	return l, nil
 }

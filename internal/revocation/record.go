@@ -36,6 +36,10 @@ func readRecord(from persistentlog.Records) (r record, _ List, _ error) {
 	if err != nil {
 		return record{}, nil, fmt.Errorf("%w: the record %s: %w", persistentlog.ErrDamaged, RecordName, err)
 	}
+	if _, isIncomplete := list[incompleteName]; isIncomplete {
+		delete(list, incompleteName)
+		return r, list, fmt.Errorf("%w: it was already in the cluster of the restored backup", persistentlog.ErrDamaged)
+	}
 	return r, list, nil
 }
 
@@ -47,7 +51,8 @@ func writeRecord(to persistentlog.Records, r record) error {
 	return to.WriteRecord(raft.DefaultGroup, RecordName, value)
 }
 
-// Read returns the list in the store of a stopped server.
+// Read returns the list in the store of a stopped server. With an error that matches persistentlog.ErrDamaged, it may
+// return a part of it.
 func Read(from persistentlog.Records) (List, error) {
 	_, list, err := readRecord(from)
 	return list, err

@@ -143,7 +143,14 @@ func isBlank(text string) bool { return strings.TrimFunc(text, isSeparator) == "
 
 // parseLine adds the values in a line without a comment.
 func (s *Secret) parseLine(line, where string) (err error) {
-	for word := range strings.FieldsFuncSeq(valueStart.ReplaceAllString(line, " $0"), isSeparator) {
+	var words []string
+	for word := range strings.FieldsFuncSeq(line, isSeparator) {
+		if _, intact := parseValue(word); !intact { // A client's name may end with the beginning of a value.
+			word = valueStart.ReplaceAllString(word, " $0")
+		}
+		words = append(words, strings.Fields(word)...)
+	}
+	for _, word := range words {
 		v, intact := parseValue(word)
 		if !intact {
 			return fmt.Errorf("%s is cut, changed or not a secret; it must be a whole line from `oarlock secret`, "+

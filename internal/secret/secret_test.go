@@ -52,6 +52,9 @@ func TestTextAsPeopleSaveItGivesItsValuesOrNamesTheMistake(t *testing.T) {
 	} {
 		require.Equal(t, want, parse(t, text).IDs())
 	}
+	for _, name := range []string{"ci-oarlock-token", "oarlock-secret"} {
+		require.Equal(t, []string{name}, NamesOfTokens(tokenOf(t, parse(t, fresh), name)))
+	}
 	for text, reason := range map[string]string{
 		fresh + ",": "one side of a comma", " ," + old + "\n": "one side of a comma", `"` + fresh + `",""`: "one side of a comma",
 		fresh + " # new" + old: "put a line break", fresh + "\nold:\n" + old: "line 2 of the text", "# none yet\n": "is empty",

@@ -300,3 +300,36 @@ func TestOnlyAnAdminTokenDoesMoreThanReadAndWrite(t *testing.T) {
 	require.NoError(t, c.ask(1, c.dialAs("app", secret.Limited), wire.ClientRequest{Method: wire.MethodRevoke, Body: body}))
 	require.ErrorIs(t, c.ask(1, c.dialAs("board", secret.Admin), wire.ClientRequest{Method: wire.MethodRevoke, Body: body}), wire.ErrDenied)
 }
+
+func TestNewMemberDoesNotHideThatTheOnlyListIsDamaged(t *testing.T) {
+	slowtest.Mark(t)
+	c := &guarded{listedCluster: newListedCluster(t, 1), secrets: []string{secret.New()}}
+	c.change = func(o *oarlock.Options) { o.Secret = oarlock.Secret(c.secrets[0]) }
+	servers, err := secret.Parse(c.secrets[0], "the test")
+	require.NoError(t, err)
+	body, err := wire.EncodeClientValue(wire.RevokeRequest{Names: []string{"laptop"}})
+	require.NoError(t, err)
+	revoke := func() {
+		require.NoError(t, c.ask(1, servers.Over(new(dialer.Dialer).Dial, false), wire.ClientRequest{Method: wire.MethodRevoke, Body: body}))
+	}
+	askAs := func(name string) error {
+		return c.ask(1, c.dialAs(name, secret.Limited), wire.ClientRequest{Method: wire.MethodStatus})
+	}
+	c.run(1)
+	c.requireOneHistory()
+	revoke()
+	c.Stop(1)
+	records, err := filepath.Glob(filepath.Join(c.Dir(1), "snapshots", "*", revocation.RecordName+"-*"))
+	require.NoError(t, err)
+	require.Len(t, records, 1)
+	testcluster.Replace(t, records[0], []byte("more than the header of a record"))
+
+	c.members = c.Members(2)
+	c.run(1, 2)
+	c.awaitProblem(2, "the revoked names of server 1 are damaged")
+	require.ErrorIs(t, askAs("laptop"), wire.ErrBusy)
+	revoke()
+	c.requireOneHistory()
+	require.ErrorIs(t, askAs("laptop"), secret.ErrRevoked)
+	require.NoError(t, askAs("app"))
+}

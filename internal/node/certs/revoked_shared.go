@@ -98,8 +98,8 @@ func (r *revocations) liftedNote() string {
 	defer r.mu.Unlock()
 	for name := range r.list.counts {
 		if r.sourceOf(name, false) == "" {
-			return fmt.Sprintf("%s has a name whose revocation was lifted; delete its line, or run `oarlock revoke NAME` to revoke "+
-				"it again", r.files())
+			return fmt.Sprintf("%s has a name that is admitted, because its revocation was lifted; run `oarlock revoke NAME` to "+
+				"revoke it again, or else delete its line", r.files())
 		}
 	}
 	return ""
@@ -202,6 +202,12 @@ func (f sharedFiles) ListOf(lines []string) revocation.List {
 	defer r.mu.Unlock()
 	maps.DeleteFunc(list, func(name string, _ revocation.Entry) bool { return r.ofServers[name] })
 	return list
+}
+
+func (f sharedFiles) IsOfServer(name string) bool {
+	f.revoked.mu.Lock()
+	defer f.revoked.mu.Unlock()
+	return f.revoked.ofServers[name]
 }
 
 func (f sharedFiles) LinesToCopy() []string {
