@@ -59,6 +59,15 @@ func (t *Table[K, V]) StartsWith(key K, fields int) Range[K, V] {
 	return t.whole().StartsWith(key, fields)
 }
 
+// AtLeast selects the rows whose keys are not less than key.
+func (t *Table[K, V]) AtLeast(key K) Range[K, V] { return t.whole().AtLeast(key) }
+
+// Below selects the rows whose keys are less than key.
+func (t *Table[K, V]) Below(key K) Range[K, V] { return t.whole().Below(key) }
+
+// Keys is like All, but yields only the keys, and decodes no row.
+func (t *Table[K, V]) Keys() iter.Seq[K] { return t.whole().Keys() }
+
 // Backward selects all rows, in descending order.
 func (t *Table[K, V]) Backward() Range[K, V] { return t.whole().Backward() }
 
@@ -108,6 +117,16 @@ func (r Range[K, V]) StartsWith(key K, fields int) Range[K, V] {
 	return Range[K, V](typed.Range(r).StartsWith(reflect.ValueOf(&key).Elem(), fields))
 }
 
+// AtLeast leaves out the keys that are less than key, in either direction. It replaces an earlier AtLeast.
+func (r Range[K, V]) AtLeast(key K) Range[K, V] {
+	return Range[K, V](typed.Range(r).AtLeast(reflect.ValueOf(&key).Elem()))
+}
+
+// Below leaves out key and all greater keys, in either direction. It replaces an earlier Below.
+func (r Range[K, V]) Below(key K) Range[K, V] {
+	return Range[K, V](typed.Range(r).Below(reflect.ValueOf(&key).Elem()))
+}
+
 // Backward selects the descending order.
 func (r Range[K, V]) Backward() Range[K, V] { return Range[K, V](typed.Range(r).Backward()) }
 
@@ -117,3 +136,9 @@ func (r Range[K, V]) All() iter.Seq2[K, V] { return typed.Scan[K, V](typed.Range
 
 // From is like All, but skips the keys that come before first in the range's order.
 func (r Range[K, V]) From(first K) iter.Seq2[K, V] { return typed.Scan[K, V](typed.Range(r), &first) }
+
+// Keys is like All, but yields only the keys, and decodes no row.
+func (r Range[K, V]) Keys() iter.Seq[K] { return typed.Keys[K, V](typed.Range(r)) }
+
+// Count returns the number of rows or entries in the range. It visits each of them, but decodes none.
+func (r Range[K, V]) Count() int { return typed.Range(r).Count() }

@@ -51,9 +51,22 @@ func (m *Model[S, C, R]) Read(ctx context.Context, node *Node, read func(state S
 	})
 }
 
+// Read is like Model.Read, but returns what the function returns. The function's error reaches the caller as it is, so use
+// Model.Wait instead of NotYet. After any other error, the value is zero.
+func Read[S, T, C, R any](ctx context.Context, model *Model[S, C, R], node *Node, read func(state S) (T, error),
+	consistency ...Consistency,
+) (T, error) {
+	var value T
+	var failure error
+	if err := model.Read(ctx, node, func(state S) { value, failure = read(state) }, consistency...); err != nil {
+		return *new(T), err
+	}
+	return value, failure
+}
+
 // Wait calls ready with the node's state until it returns true: first as a linearizable Read, and again whenever one of
 // the topics has changed (see Topics). The rules of Read apply. A condition that holds only in the middle of a batch of
-// commands may go unnoticed, so wait for something that lasts, such as a version number above one that you have seen.
+// commands may go unnoticed, so wait for something that lasts, such as a revision other than the one that you have seen.
 func (m *Model[S, C, R]) Wait(ctx context.Context, node *Node, ready func(state S) bool, topics ...string) error {
 	notYet := NotYet(topics...)
 	return m.core.reads.run(ctx, node, node.runsAsShard(m.core), nil, func(state *typed.State) error {
