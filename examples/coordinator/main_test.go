@@ -13,6 +13,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"os/exec"
+	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -134,9 +135,9 @@ func (c *cluster) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	switch {
 	case term < c.term:
 		w.WriteHeader(http.StatusConflict)
-	case int(got.Number) <= len(c.received):
-		assert.Equal(c.t, c.received[got.Number-1], got, "a repeated change")
-	case assert.Equal(c.t, len(c.received)+1, int(got.Number), "a gap in the outbox"):
+	case len(c.received) > 0 && got.Number <= c.received[len(c.received)-1].Number:
+		assert.Contains(c.t, c.received, got, "a repeated change")
+	default:
 		c.received = append(c.received, got)
 	}
 	c.term = max(c.term, term)
@@ -269,7 +270,7 @@ func TestServiceSurvivesAKilledAndAPausedLeader(t *testing.T) {
 	c.await("the outbox", func() bool {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		return len(c.received) == int(last.Number)
+		return slices.Contains(c.received, last)
 	})
 	cancel()
 	running.Wait()
@@ -277,10 +278,10 @@ func TestServiceSurvivesAKilledAndAPausedLeader(t *testing.T) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for i, got := range c.received[1:] {
-		require.Equal(t, fmt.Sprint(got.Number), got.Value, "two holders have read the same value")
+		require.Equal(t, fmt.Sprint(i+2), got.Value, "two holders have read the same value, or the outbox has a gap")
 		require.Greater(t, got.Lock.Token, max(c.received[i].Lock.Token, forgotten.Token))
 	}
 	for _, seen := range c.seen {
-		require.Equal(t, c.received[seen.Number-1], seen)
+		require.Contains(t, c.received, seen)
 	}
 }

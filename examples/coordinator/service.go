@@ -11,11 +11,10 @@ import (
 type (
 	state struct {
 		oarlock.Topics
-		Locks   oarlock.Table[string, lock]
-		Leases  oarlock.Timers                // the expiry timer of each lock, by lock name
-		Values  oarlock.Table[string, change] // the latest change of each key
-		Outbox  oarlock.Table[uint64, change] // the changes that the leader has yet to deliver, by number
-		Changes uint64
+		Locks  oarlock.Table[string, lock]
+		Leases oarlock.Timers                // the expiry timer of each lock, by lock name
+		Values oarlock.Table[string, change] // the latest change of each key
+		Outbox oarlock.Table[uint64, change] // the changes that the leader has yet to deliver, by number
 	}
 	lock struct {
 		Name, Owner string
@@ -28,7 +27,7 @@ type (
 	change struct {
 		Key, Value string
 		Lock       lock   // if set, the change is made only while this lock is held
-		Number     uint64 // the sequence number, assigned by put: 1, 2, 3 and so on
+		Number     uint64 // the index of its entry, which rises even after a rollback or a restore
 	}
 	cursor struct {
 		Key   string
@@ -75,12 +74,11 @@ func (s *state) unlock(_ oarlock.Entry, name string) {
 	s.Changed("lock/" + name)
 }
 
-func (s *state) put(_ oarlock.Entry, c change) (change, error) {
+func (s *state) put(e oarlock.Entry, c change) (change, error) {
 	if current, _ := s.Locks.Get(c.Lock.Name); c.Lock != (lock{}) && current != c.Lock {
 		return change{}, errLost
 	}
-	s.Changes++
-	c.Number = s.Changes
+	c.Number = e.Index
 	s.Values.Put(c.Key, c)
 	s.Outbox.Put(c.Number, c)
 	s.Changed("key/" + c.Key)
@@ -94,9 +92,9 @@ func (s *state) delivered(_ oarlock.Entry, number uint64) (int, error) {
 	return s.Outbox.Len(), nil
 }
 
-// watch waits until a key has a change numbered higher than c.After, and returns the key's latest change.
+// watch waits until a key's latest change is not c.After, and returns it. A rollback can bring back a lower number.
 func (s *state) watch(c cursor) (change, error) {
-	if latest, _ := s.Values.Get(c.Key); latest.Number > c.After {
+	if latest, _ := s.Values.Get(c.Key); latest.Number != c.After {
 		return latest, nil
 	}
 	return change{}, oarlock.NotYet("key/" + c.Key)

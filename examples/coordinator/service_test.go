@@ -45,3 +45,33 @@ func TestLeaseWithoutSecondsLastsTenSeconds(t *testing.T) {
 	due, _ := s.Leases.Due("job")
 	require.Equal(t, 10*time.Second, time.Duration(due))
 }
+
+// goingBack executes commands on a state, which the test replaces with an earlier one. As in a cluster, the index keeps rising.
+type goingBack struct {
+	*state
+	index uint64
+}
+
+func (g *goingBack) set(t *testing.T, value string) change {
+	g.index++
+	made, err := g.put(oarlock.Entry{Index: g.index}, change{Key: "mode", Value: value})
+	require.NoError(t, err)
+	return made
+}
+
+func TestChangeAfterARestoreHasANewNumber(t *testing.T) {
+	g := goingBack{state: &state{}}
+	lost := g.set(t, "lost")
+	g.state = &state{}
+	require.Greater(t, g.set(t, "new").Number, lost.Number, "the receiver of the outbox would skip it")
+}
+
+func TestWatcherGetsTheValueThatARollbackBringsBack(t *testing.T) {
+	g := goingBack{state: &state{}}
+	good := g.set(t, "good")
+	wrong := g.set(t, "wrong")
+	g.Values.Put("mode", good)
+	got, err := g.watch(cursor{"mode", wrong.Number})
+	require.NoError(t, err)
+	require.Equal(t, good, got)
+}

@@ -34,16 +34,15 @@ class Job:
 @oarlock.replicated(application="jobs")
 @dataclass
 class Jobs:
-    last_id: int = 0
     unfinished: dict[int, Job] = field(default_factory=dict)
     results: dict[int, str] = field(default_factory=dict)
 
     @oarlock.command
     def submit(self, task: str) -> int:
-        self.last_id += 1
-        self.unfinished[self.last_id] = Job(self.last_id, task)
+        id = oarlock.log_index()  # A counter would repeat ids after a restore.
+        self.unfinished[id] = Job(id, task)
         oarlock.changed("submitted")
-        return self.last_id
+        return id
 
     @oarlock.command
     def take(self, lease: float) -> Optional[Job]:

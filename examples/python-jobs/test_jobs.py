@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import itertools
 import os
 import random
 import select
@@ -27,6 +28,7 @@ TIMEOUT = 120  # The timeout is in seconds. Only a failing test waits that long.
 def test_a_job_has_one_holder_at_a_time_and_only_the_latest_can_finish_it(monkeypatch: pytest.MonkeyPatch, seed: int):
     rng, jobs, now = random.Random(seed), Jobs(), 0
     monkeypatch.setattr(oarlock, "cluster_time", lambda: now)
+    monkeypatch.setattr(oarlock, "log_index", itertools.count(1).__next__)
     attempts, holders, expiries, results = [], {}, {}, {}  # A holder is a position in attempts.
     for _ in range(500):
         now += rng.randrange(3)

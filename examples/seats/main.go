@@ -72,14 +72,13 @@ func (s service) put(w http.ResponseWriter, r *http.Request) {
 func (s service) get(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithTimeout(r.Context(), 10*time.Second)
 	defer cancel()
-	seat, found := r.PathValue("seat"), make(chan string, 1)
-	err := seats.Read(ctx, s.node, func(h *hall) {
-		guest, _ := h.Guests.Get(seat)
-		found <- guest
+	guest, err := oarlock.Read(ctx, seats, s.node, func(h *hall) (string, error) {
+		guest, _ := h.Guests.Get(r.PathValue("seat"))
+		return guest, nil
 	})
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)
 		return
 	}
-	fmt.Fprintln(w, <-found)
+	fmt.Fprintln(w, guest)
 }

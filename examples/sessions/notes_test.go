@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -19,8 +20,7 @@ import (
 // This file has the recipes for updates and for pages that docs/go/tables.md describes.
 
 type notebook struct {
-	Notes        oarlock.Table[string, note] // by title
-	LastRevision uint64
+	Notes oarlock.Table[string, note] // by title
 }
 
 type note struct {
@@ -38,15 +38,14 @@ var getNote = oarlock.NewQuery(notebookModel, "get", func(s *notebook, title str
 	return n, nil
 })
 
-var saveNote = oarlock.NewCommand(notebookModel, "save", func(s *notebook, _ oarlock.Entry, n note) (uint64, error) {
+var saveNote = oarlock.NewCommand(notebookModel, "save", func(s *notebook, e oarlock.Entry, n note) (uint64, error) {
 	if stored, _ := s.Notes.Get(n.Title); stored.Revision != n.Revision {
 		return 0, errChanged
 	}
 	if len(n.Title)+len(n.Text) > 1<<20 {
 		return 0, errors.New("the note is too long")
 	}
-	s.LastRevision++
-	n.Revision = s.LastRevision
+	n.Revision = e.Index
 	s.Notes.Put(n.Title, n)
 	return n.Revision, nil
 })
@@ -137,6 +136,26 @@ func TestUpdateNoticesANoteThatWasDeletedAndCreatedAgain(t *testing.T) {
 		}
 	}))
 	require.Equal(t, []string{"first", "second"}, seen)
+}
+
+func TestUpdateNoticesANoteThatWasSavedAfterARollback(t *testing.T) {
+	t.Parallel()
+	ctx, node := startNotebook(t)
+	write := func(text string) { require.NoError(t, update(ctx, node, "list", func(n *note) { n.Text = text })) }
+	write("good")
+	file := filepath.Join(t.TempDir(), "backup")
+	_, err := node.BackupFile(ctx, file, oarlock.BackupOptions{})
+	require.NoError(t, err)
+	write("wrong")
+	var seen []string
+	require.NoError(t, update(ctx, node, "list", func(n *note) {
+		seen = append(seen, n.Text)
+		if len(seen) == 1 {
+			require.NoError(t, node.Rollback(ctx, file, oarlock.RollbackOptions{}))
+			write("corrected")
+		}
+	}))
+	require.Equal(t, []string{"wrong", "corrected"}, seen)
 }
 
 func TestPagesReturnMoreThanOneResultCanHold(t *testing.T) {

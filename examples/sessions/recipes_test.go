@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/statemachine"
 )
 
 // This file has the recipes of docs/go/tables.md that sessions do not need.
@@ -15,7 +16,6 @@ import (
 type shop struct {
 	Customers oarlock.Table[string, customer] // by name
 	Orders    oarlock.Table[uint64, order]    // by number
-	LastOrder uint64
 }
 
 type customer struct {
@@ -33,16 +33,15 @@ var shopModel = oarlock.ModelOf(&shop{
 	Orders:    oarlock.Indexed(byCustomer),
 }).Named("shop")
 
-var buy = oarlock.NewCommand(shopModel, "buy", func(s *shop, _ oarlock.Entry, o order) (uint64, error) {
-	s.LastOrder++
-	s.Orders.Put(s.LastOrder, o)
+var buy = oarlock.NewCommand(shopModel, "buy", func(s *shop, e oarlock.Entry, o order) (uint64, error) {
+	s.Orders.Put(e.Index, o)
 	c, _ := s.Customers.Get(o.Customer)
 	if c.Credit < o.Price {
-		return 0, errors.New("the credit is too low") // This also undoes the order and its number.
+		return 0, errors.New("the credit is too low") // This also undoes the order.
 	}
 	c.Credit -= o.Price
 	s.Customers.Put(o.Customer, c)
-	return s.LastOrder, nil
+	return e.Index, nil
 })
 
 var byMail = oarlock.NewIndex(func(_ string, c customer) []string { return []string{c.Mail} })
@@ -70,13 +69,16 @@ func (a alone) Propose(_ context.Context, command []byte) ([]byte, error) {
 	return a.machine.Apply(oarlock.Entry{Command: command}), nil
 }
 
-func TestRefusedOrderTakesNoNumber(t *testing.T) {
+func TestRefusedOrderIsNotStored(t *testing.T) {
 	to := alone{shopModel.New()}
+	hash := to.machine.(statemachine.Hasher).StateHash
+	empty := hash()
 	_, err := buy.Propose(t.Context(), to, order{"ada", 1})
 	require.ErrorContains(t, err, "too low")
-	number, err := buy.Propose(t.Context(), to, order{"ada", 0})
+	require.Equal(t, empty, hash())
+	_, err = buy.Propose(t.Context(), to, order{"ada", 0})
 	require.NoError(t, err)
-	require.EqualValues(t, 1, number)
+	require.NotEqual(t, empty, hash())
 }
 
 func TestMailAddressIsUnique(t *testing.T) {
