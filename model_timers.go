@@ -73,11 +73,13 @@ func (m timedMachine) Expire(index uint64, nanos int64) {
 		m.lookForServer()
 		m.expire(index, nanos)
 	})
+	m.state.EndEntry(index)
 }
 
 func (m timedMachine) expire(index uint64, nanos int64) {
 	m.ready().FinishEmptyFills() // A timer may store the first row.
 	m.state.Expire(nanos, func(field int, key string) {
+		m.state.SetTime(nanos)
 		m.state.Fire(field, key, nanos, func() { m.model.onTimer[field](m.state.Modify(), Entry{Index: index, Time: nanos}, key) })
 		m.state.ResetOuterFields()
 	})

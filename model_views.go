@@ -19,10 +19,18 @@ type modelView struct {
 	model       *modelCore
 	version     uint64
 	requireUsed func() error
+	shared      sharedAnswers
 }
 
 // Query implements apply.MachineView.
 func (v *modelView) Query(query []byte) ([]byte, error) {
+	if v.model.isWatch(query) {
+		return v.shared.answer(query, v.run)
+	}
+	return v.run(query)
+}
+
+func (v *modelView) run(query []byte) ([]byte, error) {
 	reader := v.Borrow()
 	defer v.Return(reader)
 	return v.model.answer(reader, v.version, v.requireUsed, query)

@@ -33,6 +33,8 @@ type Config struct {
 	ShardsFollowVoters bool `json:",omitempty" msgpack:",omitempty"`
 	// TableStorage is where a Go model keeps the rows of its tables: "memory" or "disk". Empty means "memory".
 	TableStorage string `json:",omitempty" msgpack:",omitempty"`
+	// TableHistoryBytes limits the recent changes that a server keeps for watches. 0 means the default.
+	TableHistoryBytes int `json:",omitempty" msgpack:",omitempty"`
 	// Members are the servers, in the order in which the file lists them.
 	Members []Member
 
@@ -183,6 +185,7 @@ func (t TLS) Enabled() bool { return t.Certificate != "" && t.Key != "" && t.Aut
 func Default() *Config {
 	const kib, mib = 1 << 10, 1 << 20
 	return &Config{
+		TableHistoryBytes: 64 * mib,
 		Timing: Timing{
 			ElectionTimeoutMin: 300 * time.Millisecond, ElectionTimeoutMax: 600 * time.Millisecond,
 			HeartbeatInterval: 60 * time.Millisecond, CloseTimeout: 10 * time.Second, JoinTimeout: 30 * time.Second,

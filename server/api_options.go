@@ -107,6 +107,10 @@ type Options struct {
 	// per KiB of its size, plus one per 8 topics. Default: 100,000.
 	WaitersMax int
 
+	// TableHistoryBytes limits the recent changes that the server keeps for watches, across all tables and groups. A reader
+	// that is further behind must list its rows again. Default: 64 MiB.
+	TableHistoryBytes int
+
 	// Clients limits the resources that clients can use.
 	Clients ClientOptions
 
@@ -238,6 +242,9 @@ func (o Options) Validate() error {
 	if c.WaitersMax < 0 {
 		return fmt.Errorf("server: WaitersMax (%d) must not be negative", o.WaitersMax)
 	}
+	if c.TableHistoryBytes < 0 {
+		return fmt.Errorf("server: TableHistoryBytes (%d) must not be negative", o.TableHistoryBytes)
+	}
 	if err := o.Clients.Validate(); err != nil {
 		return err
 	}
@@ -275,6 +282,7 @@ func (o Options) replicaConfig() replica.Config {
 		UnappliedBytesMax:         o.UnappliedBytesMax,
 		UnappliedServerBytesMax:   o.UnappliedServerBytesMax,
 		WaitersMax:                o.WaitersMax,
+		TableHistoryBytes:         o.TableHistoryBytes,
 	}.WithDefaults()
 }
 

@@ -71,6 +71,7 @@ func (a *Applier) Execute(batch *Batch) (done bool, err error) {
 	if err == nil {
 		a.findEarlyWrites()
 		a.followFills()
+		a.reportProgress(false)
 	}
 	if a.recording != nil {
 		a.recording.IsSure = a.seals.standing.IsSure()

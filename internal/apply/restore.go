@@ -360,6 +360,7 @@ func (a *Applier) replaceState(action string, replace func() error) (err error) 
 		defer builder.InterruptBy(a.ctx)()
 	}
 	if err = replace(); err == nil {
+		a.reportProgress(true)
 		a.Inspect()
 		a.watchEarlyWritesFromHere()
 	}

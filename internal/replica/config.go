@@ -38,6 +38,7 @@ type Config struct {
 	UnappliedBytesMax         int
 	UnappliedServerBytesMax   int
 	WaitersMax                int
+	TableHistoryBytes         int
 }
 
 // WithDefaults replaces each zero field by its default.
@@ -55,6 +56,7 @@ func (c Config) WithDefaults() Config {
 		*all = cmp.Or(*all, 256<<20)
 	}
 	c.WaitersMax = cmp.Or(c.WaitersMax, 100_000)
+	c.TableHistoryBytes = cmp.Or(c.TableHistoryBytes, 64<<20)
 	return c
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/oarlock/oarlock/internal/replica/links"
 	"github.com/oarlock/oarlock/internal/replica/profiles"
 	"github.com/oarlock/oarlock/internal/replica/tail"
+	"github.com/oarlock/oarlock/internal/watch"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -32,6 +33,7 @@ type Shared struct {
 	links         *links.Table // nil if the replicas never go quiet
 	latency       stageLatencies
 	waiters       apply.WaiterLimit
+	histories     watch.Budget
 	levelLimit    levelLimit
 	obstacles     groupObstacles
 	hasList       atomic.Bool // the server was started from a list of members
@@ -76,6 +78,7 @@ func NewShared(o Config) (*Shared, error) {
 	s := &Shared{options: o, identity: identity, Space: newDiskSpace(&o)}
 	s.TailBudget.Max = int64(o.TailBytesMax)
 	s.waiters.Max = int64(o.WaitersMax)
+	s.histories.BytesMax = o.TableHistoryBytes
 	s.bounds.inbox.Max = int64(o.InboxServerBytesMax)
 	s.bounds.uncommitted.Max = int64(o.UncommittedServerBytesMax)
 	s.bounds.unapplied.Max = int64(o.UnappliedServerBytesMax)
@@ -245,7 +248,7 @@ func New(s *Shared, g GroupOptions, now time.Duration) (*Replica, error) {
 	r.ctx, r.cancelJobs = context.WithCancelCause(context.Background())
 	r.applier = apply.New(r.ctx, apply.Config{
 		Group: g.ID, Machine: g.StateMachine, Log: o.Log, Snapshots: o.Snapshots, Store: s.identity.Store, Waiters: &s.waiters,
-		Commands: &s.commands, Loaded: g.Loaded,
+		Histories: &s.histories, Commands: &s.commands, Loaded: g.Loaded,
 	})
 	if o.Answering != nil {
 		r.answering = func(begins bool) { o.Answering(g.ID, begins) }

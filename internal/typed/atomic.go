@@ -150,12 +150,14 @@ func (s *State) executeAtomically(function func() error) error {
 		t.content().undo = log
 	}
 	s.fieldCopy.save(s.root, !s.undoesOnlyErrors())
+	s.histories.save()
 	log.begin()
 	defer log.end()
 	err := s.survive(function)
 	if err != nil {
 		s.fieldCopy.restore(s.root)
 		log.revert()
+		s.histories.revert()
 	}
 	return err
 }

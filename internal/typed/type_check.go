@@ -105,7 +105,9 @@ func (s typeChecker) check(t reflect.Type, path string) error {
 }
 
 // isOwnField reports whether t is one of oarlock's types for a field of the state, other than a table.
-func isOwnField(t reflect.Type) bool { return t == topicsType || isTimers(t) || isFill(t) }
+func isOwnField(t reflect.Type) bool {
+	return t == topicsType || isClock(t) || isTimers(t) || isFill(t)
+}
 
 func (s typeChecker) checkPointer(t reflect.Type, path string) error {
 	switch isToMessage := isMessage(t.Elem()); {

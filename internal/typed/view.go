@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/oarlock/oarlock/internal/rows"
+	"github.com/oarlock/oarlock/internal/watch"
 )
 
 // A query on a view gets a State of its own, a *reader*, whose tables have frozen trees. So tables need no second
@@ -33,6 +34,8 @@ type View struct {
 	tables []tableContent
 	moment rows.Moment
 	pasts  []*timerPast
+
+	histories []*watch.Past // one for each table; nil if the model has no watch
 }
 
 // viewShare is what the views of one State have in common.
@@ -64,6 +67,9 @@ func (s *State) View() *View {
 	}
 	for i, t := range s.tables.tables {
 		v.tables[i] = t.freeze(&v.moment)
+		if s.codec.watched != nil {
+			v.histories = append(v.histories, t.watchedPast())
+		}
 	}
 	return v
 }
@@ -118,6 +124,9 @@ func (v *View) bind(reader *State) {
 		own := t.codec
 		t.tableContent = v.tables[i]
 		t.codec = t.codec.forReader(own)
+		if v.histories != nil {
+			t.past = v.histories[i]
+		}
 		*handleIn(t.field.of(reader.root)) = t
 	}
 	reader.value, reader.view = v.codec.valueOf(reader.root), nil

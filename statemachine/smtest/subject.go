@@ -197,6 +197,9 @@ func (m *subject) expire(scheduled statemachine.Scheduled, index uint64, nanos i
 func (m *subject) query(q []byte) (result []byte, failed bool, err error) {
 	what := "Query of " + machinetest.Shown(q)
 	lent := bytes.Clone(q)
+	if _, isConcurrent := m.machine.(statemachine.ConcurrentQuerier); !isConcurrent { // Otherwise a command may be changing m.now.
+		apply.SetQueryTime(m.machine, m.now)
+	}
 	var queryErr error
 	err = catchPanic(what, func() { result, queryErr = m.machine.Query(lent) })
 	if err == nil && !bytes.Equal(lent, q) {

@@ -9,6 +9,7 @@ import (
 	"io"
 	"slices"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/machinetest"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
@@ -140,6 +141,9 @@ func (g *userMachine) expire(count, index uint64, nanos int64) {
 // state.
 func (g *userMachine) query(count uint64, q []byte) {
 	lent := bytes.Clone(q)
+	if count > 0 && count <= uint64(len(g.oracle.changes)) {
+		apply.SetQueryTime(g.machine, g.oracle.changes[count-1].entry.Time)
+	}
 	var before userState
 	if g.oracle.hasHasher || g.oracle.checksEveryChange {
 		before = g.oracle.fingerprint(g)
