@@ -66,6 +66,9 @@ func (m *modelMachine) Reports() bool { return true }
 
 // Rows implements apply.Reporter.
 func (m *modelMachine) Rows(r wire.RowsRequest) (wire.ClientRows, error) {
+	if r.Follows {
+		return m.state.FollowRows(r)
+	}
 	return m.state.StoredRows(r), nil
 }
 

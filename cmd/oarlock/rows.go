@@ -24,6 +24,7 @@ type rowsCommand struct {
 	group     groupFlag
 	shards    string
 	limit     uint64
+	follows   bool
 	timeout   time.Duration
 	selection tables.Selection
 	failed    map[string]bool // see admin.Admin.Rows
@@ -42,6 +43,9 @@ func newRows() *cobra.Command {
 			"Write a key as plain text, or in JSON as the command prints it. You may leave out its last parts. Write --\n" +
 			"before a KEY that begins with a dash and is not a number.\n\n" +
 			"With --shards, the command asks every shard of the set, and each row names its shard.\n\n" +
+			"With --follow, the command prints {\"reset\": true}, all selected rows, and {\"listed\": true}. It then prints\n" +
+			"each change with the index of its entry, until you interrupt it. It begins again with a reset after a rollback or\n" +
+			"an upgrade, if it falls behind, and if its server fails while the program declares no watch of the table.\n\n" +
 			"Exit status 1: there is no row with that KEY.\n" +
 			"Exit status 2: the arguments are wrong, or there is no such table.\n" +
 			"Exit status 5: there was no result within --timeout, or the request was refused.",
@@ -52,6 +56,7 @@ func newRows() *cobra.Command {
 	c.Flags().String("after", "", "begin after `KEY`")
 	c.Flags().String("to", "", "end before `KEY`")
 	c.Flags().Uint64Var(&r.limit, "limit", 100, "maximum number of rows (0: all)")
+	c.Flags().BoolVar(&r.follows, "follow", false, "print all selected rows, and then each of their changes")
 	c.Flags().StringVar(&r.shards, "shards", "", "read all shards of this `SET`")
 	c.Flags().DurationVar(&r.timeout, "timeout", 10*time.Second, "how long to keep retrying each request")
 	r.group.addTo(c, groupShownHelp)
@@ -68,7 +73,9 @@ func (r *rowsCommand) readArguments(c *cobra.Command, given []string) error {
 	switch {
 	case r.shards != "" && r.group.isSet():
 		return withCode(exitUsage, errors.New("--shards and --group exclude each other"))
-	case len(given) == 0 && !s.IsEmpty():
+	case r.follows && c.Flag("limit").Changed:
+		return withCode(exitUsage, errors.New("--follow and --limit exclude each other"))
+	case len(given) == 0 && (!s.IsEmpty() || r.follows):
 		return withCode(exitUsage, fmt.Errorf("TABLE is missing; usage: %s", c.UseLine()))
 	case len(given) > 0 && addressesIn(given[0]) != nil:
 		return withCode(exitUsage, fmt.Errorf("%q is not the name of a table; write -c before an address", given[0]))
@@ -173,14 +180,13 @@ func (r *rowsCommand) printRows(ctx context.Context, out *bufio.Writer, groups [
 	if err != nil {
 		return withCode(exitUsage, err)
 	}
+	if r.follows {
+		return r.followRows(ctx, out, groups, span)
+	}
 	var last string
 	more, err := tables.Scan(ctx, groups, span, func(row tables.Row) error {
 		last = row.Key
-		shard := ""
-		if r.shards != "" {
-			shard = fmt.Sprintf(`"shard": %d, `, row.Group)
-		}
-		_, err := fmt.Fprintf(out, `{%s"key": %s, "row": %s}`+"\n", shard, row.Key, row.Row)
+		_, err := fmt.Fprintf(out, `{%s"key": %s, "row": %s}`+"\n", r.shardField(row.Group), row.Key, row.Row)
 		return withCode(exitFailed, err)
 	})
 	switch {
@@ -192,4 +198,12 @@ func (r *rowsCommand) printRows(ctx context.Context, out *bufio.Writer, groups [
 		fmt.Fprintf(verbatim(stderr), "there are more rows: --after %s\n", shell.Word(last))
 	}
 	return nil
+}
+
+// shardField begins the JSON of a line.
+func (r *rowsCommand) shardField(number int) string {
+	if r.shards == "" {
+		return ""
+	}
+	return fmt.Sprintf(`"shard": %d, `, number)
 }

@@ -3,10 +3,12 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"net/http/httptest"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -61,13 +63,17 @@ var (
 // startCatalogue runs the model in the test's process. The servers from witness on are witnesses.
 func startCatalogue(t *testing.T, count int, witness raft.ServerID) *testcluster.Cluster[*library.Node] {
 	c := testcluster.New[*library.Node](t)
+	runCatalogue(t, c, count, witness)
+	return c
+}
+
+func runCatalogue(t *testing.T, c *testcluster.Cluster[*library.Node], count int, witness raft.ServerID) {
 	kinds := map[string]library.Kind{"part": {New: func(library.GroupInfo) (library.StateMachine, error) { return catalogueModel.New(), nil }}}
 	members := c.Members(count)
 	for _, m := range members {
 		o := library.Options{Cluster: "catalogue", ID: m.ID, Dir: c.Dir(m.ID), Machine: catalogueModel.New(), Kinds: kinds, Witness: m.ID >= witness}
 		c.Add(m.ID)(library.Run(t.Context(), o, members...))
 	}
-	return c
 }
 
 func rowsStream(t *testing.T, address string) *remote.Stream {
@@ -180,6 +186,39 @@ func TestRowsAndMetricsCoverAllShards(t *testing.T) {
 
 	c.Stop(1)
 	require.Contains(t, oarlock(t, "rows", "-c", c.Dir(2), "--shards", "parts", "--timeout", "1m").succeeds(t), `"rows": 6, `)
+}
+
+func TestRowsFollowShardsThroughAnOutage(t *testing.T) {
+	slowtest.Mark(t)
+	t.Parallel()
+	c, ctx := startCatalogue(t, 1, 2), testcluster.Context(t)
+	add := func(shard, count int) (index uint64) {
+		set, err := c.Any().CreateShards(ctx, "parts", library.ShardOptions{Kind: "part", Count: 2})
+		require.NoError(t, err)
+		_, index, err = addStock.ProposeIndexed(ctx, set.Shard(shard), count)
+		require.NoError(t, err)
+		return index
+	}
+	add(0, 0)
+	add(1, 2500) // The listing has three pages.
+	cmd := exec.Command(binary, "rows", "-c", c.Address(1), "--shards", "parts", "Stock", "--from", "1", "--follow", "--timeout", "1s")
+	follower := runInBackground(t, cmd, cmd.Start)
+	defer follower.kill()
+	const row = `"row": {"Count": 0, "Name": "bolt"}}` + "\n"
+	follower.awaitLog(`{"shard": 0, "reset": true}` + "\n" + `{"shard": 0, "listed": true}`)
+	follower.awaitLog(`{"shard": 1, "key": 2499, ` + row + `{"shard": 1, "listed": true}`)
+	follower.awaitLog(fmt.Sprintf(`{"shard": 0, "index": %d, "key": 1, %s`, add(0, 2), row))
+	require.NotContains(t, follower.log.String(), `"key": 0,`)
+
+	c.Stop(1)
+	follower.awaitLog("no server answers")
+	runCatalogue(t, c, 1, 2)
+	follower.awaitLog("a server answers again")
+	follower.awaitLog(`{"shard": 0, "reset": true}` + "\n" + `{"shard": 0, "key": 1, `)
+	require.Zero(t, follower.terminate())
+
+	oarlock(t, "rows", "-c", c.Address(1), "Stock", "--follow", "--limit", "5").fails(t, exitUsage, "exclude each other")
+	oarlock(t, "rows", "-c", c.Address(1), "--follow").fails(t, exitUsage, "TABLE is missing")
 }
 
 func TestRowsAreLinearizableAndNeedAReplicaThatServesReads(t *testing.T) {

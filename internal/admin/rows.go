@@ -22,10 +22,10 @@ func (a *Admin) Rows(ctx context.Context, request wire.RowsRequest, failed map[s
 		server := remote.Stream{Dialer: servers.Dialer, Address: address}
 		err := server.CallAndDecode(ctx, call, &page)
 		server.Close()
+		failed[address] = err != nil && wire.CodeOf(err) != wire.CodeNoGroup // The leader's answer decides what the caller gets.
 		if err == nil || ctx.Err() != nil {
 			return page, err
 		}
-		failed[address] = wire.CodeOf(err) != wire.CodeNoGroup // The leader's answer decides what the caller gets.
 	}
 	var page wire.ClientRows
 	err := a.askLeader(ctx, call, &page)

@@ -8,7 +8,7 @@ import (
 )
 
 // Reporter is a layer that shows an operator its rows and its usage (design/operations.md#rows). Its methods change
-// nothing, and run no code of the application.
+// no replicated state, and run no code of the application.
 type Reporter interface {
 	// Reports tells whether the other methods may be called. It never changes.
 	Reports() bool

@@ -31,15 +31,24 @@ func (f *field) nameIn(owner reflect.Type) string {
 	return owner.FieldByIndex(f.index).Name
 }
 
+// activeTable returns the table that has a name in the program, or nil.
+func (s *State) activeTable(name string) *table {
+	for _, t := range s.tables.tables {
+		if t.codec != nil && t.field.nameIn(s.root.Type()) == name {
+			return t
+		}
+	}
+	return nil
+}
+
 // StoredRows copies rows for an operator, without decoding them.
 func (s *State) StoredRows(r wire.RowsRequest) wire.ClientRows {
 	page := wire.ClientRows{Format: wire.RowsOfGo}
-	at := slices.IndexFunc(s.tables.tables, func(t *table) bool { return t.codec != nil && t.field.nameIn(s.root.Type()) == r.Table })
-	if at < 0 {
+	t := s.activeTable(r.Table)
+	if t == nil {
 		page.Tables = s.TableSizes()
 		return page
 	}
-	t := s.tables.tables[at]
 	own := numbering{s.tables.numbering.last, maps.Clone(s.tables.numbering.columns)}
 	maps.DeleteFunc(own.columns, func(item string, _ *column) bool { return item != t.item() && !strings.HasPrefix(item, t.path+"[]") })
 	page.Types, page.Names = own.encode(), map[string]string{}

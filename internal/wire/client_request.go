@@ -179,7 +179,7 @@ func AppendClientRequest(buf []byte, r *ClientRequest) []byte {
 	}
 	buf = rpcAppendText(buf, methodNames[r.Method])
 	params := methodParams[r.Method]
-	if r.Method == MethodPropose && r.Indexed {
+	if r.Method == MethodPropose && r.Indexed || r.Method == MethodRows && r.Rows.Follows {
 		params++
 	}
 	if r.Method == MethodBarrier && r.Seen != (Seen{}) {
@@ -298,7 +298,8 @@ func ParseClientRequest(raw []byte) (r ClientRequest, answerable bool, err error
 		n--
 	}
 	hasSeen := method == MethodBarrier && n == methodParams[method]+seenParams
-	if c.failed || n != methodParams[method] && !hasSeen {
+	hasPosition := method == MethodRows && n == methodParams[method]+1
+	if c.failed || n != methodParams[method] && !hasSeen && !hasPosition {
 		return r, true, fmt.Errorf("%w: %s takes an array of %d parameters", ErrMalformed, method, methodParams[method])
 	}
 	if err := r.parseParams(&c); err != nil {
@@ -306,6 +307,9 @@ func ParseClientRequest(raw []byte) (r ClientRequest, answerable bool, err error
 	}
 	if hasSeen {
 		r.Seen = Seen{Index: raft.Index(c.uint()), Session: c.uint(), Token: c.uint()}
+	}
+	if hasPosition {
+		r.Rows.Follows, r.Rows.Position = true, string(c.bytes())
 	}
 	if c.failed || len(c.b) != 0 {
 		return r, true, fmt.Errorf("%w: a parameter of %s has the wrong type", ErrMalformed, method)

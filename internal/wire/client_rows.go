@@ -9,10 +9,17 @@ type RowsRequest struct {
 	From  []byte `msgpack:"from"`
 	To    []byte `msgpack:"to"`
 	Limit uint64 `msgpack:"limit"`
+	// Follows asks for the rows and changes after Position, which is empty at first (design/watches.md#the-command).
+	Follows  bool   `msgpack:"follows,omitempty"`
+	Position string `msgpack:"position,omitempty"`
 }
 
 func (r *RowsRequest) appendTo(buf []byte) []byte {
-	return appendUint(rpcAppendBytes(rpcAppendBytes(rpcAppendText(buf, r.Table), r.From), r.To), r.Limit)
+	buf = appendUint(rpcAppendBytes(rpcAppendBytes(rpcAppendText(buf, r.Table), r.From), r.To), r.Limit)
+	if r.Follows {
+		return rpcAppendText(buf, r.Position)
+	}
+	return buf
 }
 
 func (c *rpcCursor) rowsRequest() *RowsRequest {
@@ -44,6 +51,12 @@ type ClientRows struct {
 	Keys  [][]byte          `msgpack:"keys,omitempty"`
 	Rows  [][]byte          `msgpack:"rows,omitempty"`
 	Next  []byte            `msgpack:"next,omitempty"` // the first key of the range that is not in this page
+
+	// Only a request that follows gets these fields, which oarlock.Changes documents. A deleted row is empty.
+	Indexes  []uint64 `msgpack:"indexes,omitempty"` // one for each key; 0 in a listing
+	Reset    bool     `msgpack:"reset,omitempty"`
+	Exact    bool     `msgpack:"exact,omitempty"`
+	Position string   `msgpack:"position,omitempty"`
 }
 
 // TableSize is the size of one table. Bytes counts its encoded keys and rows, without indexes.

@@ -166,12 +166,23 @@ func (c *cursor) fetch(ctx context.Context, group Source) (err error) {
 
 func (c *cursor) visitNext(visit func(Row) error) (err error) {
 	row := Row{Group: c.group}
-	if row.Key, err = c.table.KeyJSON(c.page.Keys[0]); err != nil {
-		return fmt.Errorf("cannot read a key of %s: %w", c.request.Table, err)
-	}
-	if row.Row, err = c.table.RowJSON(c.page.Rows[0]); err != nil {
-		return fmt.Errorf("cannot read the row %s of %s: %w", row.Key, c.request.Table, err)
+	if row.Key, row.Row, err = rowJSON(c.table, c.request.Table, c.page.Keys[0], c.page.Rows[0]); err != nil {
+		return err
 	}
 	c.page.Keys, c.page.Rows = c.page.Keys[1:], c.page.Rows[1:]
 	return visit(row)
+}
+
+// rowJSON converts a stored key and its row. A deleted row has no bytes, and gets no text.
+func rowJSON(table *statetext.Table, name string, storedKey, storedRow []byte) (key, row string, err error) {
+	if key, err = table.KeyJSON(storedKey); err != nil {
+		return "", "", fmt.Errorf("cannot read a key of %s: %w", name, err)
+	}
+	if len(storedRow) == 0 {
+		return key, "", nil
+	}
+	if row, err = table.RowJSON(storedRow); err != nil {
+		return "", "", fmt.Errorf("cannot read the row %s of %s: %w", key, name, err)
+	}
+	return key, row, nil
 }
