@@ -34,6 +34,8 @@ type pullHost struct {
 	refusals    refusalFlags
 	resultLimit atomic.Uint64
 
+	applied, replaced, historyLimit atomic.Uint64 // see FollowProgress
+
 	firstItem  sync.Once
 	awaitFirst func() error // waits for the snapshot that prepareWithoutWaiting queued; nil if there is none
 }
@@ -172,6 +174,8 @@ func (p *pullHost) newItem(kind C.uint32_t) *C.struct_oar_work_item {
 	item.work.kind, item.work.group = kind, p.group
 	item.work.level = C.uint32_t(p.level.Load())
 	item.work.result_bytes_max = C.uint64_t(p.resultLimit.Load())
+	item.work.applied, item.work.replaced = C.uint64_t(p.applied.Load()), C.uint64_t(p.replaced.Load())
+	item.work.history_bytes_max = C.uint64_t(p.historyLimit.Load())
 	return item
 }
 

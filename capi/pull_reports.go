@@ -8,11 +8,25 @@ import "C"
 import (
 	"slices"
 
+	"github.com/oarlock/oarlock/internal/watch"
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
 // Reports implements apply.Reporter.
 func (m hostMachine) Reports() bool { return m.reporter != nil }
+
+// FollowProgress implements apply.ProgressFollower. The next item carries the report, so it costs no call of the application.
+func (m hostMachine) FollowProgress(progress watch.Progress) {
+	p := m.reporter
+	if p == nil || progress.Budget == nil {
+		return
+	}
+	p.applied.Store(progress.Index)
+	if progress.IsReplaced {
+		p.replaced.Store(progress.Index)
+		p.historyLimit.Store(uint64(progress.Budget.BytesMax))
+	}
+}
 
 // Rows implements apply.Reporter.
 func (m hostMachine) Rows(r wire.RowsRequest) (page wire.ClientRows, err error) {

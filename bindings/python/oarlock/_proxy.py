@@ -28,6 +28,7 @@ from ._machine import CommandError
 from ._node import Node
 from ._replica import Replica
 from ._shards import Shards
+from ._watch import Watch
 
 log = logging.getLogger("oarlock")
 T = TypeVar("T")
@@ -121,6 +122,9 @@ def _command_call(method: Method, is_async: bool) -> Callable[..., Any]:
 
 
 def _query_call(method: Method, is_async: bool) -> Callable[..., Any]:
+    def watch(self: Any, /, *arguments: Any, **named: Any) -> Watch[Any, Any]:
+        return Watch(self.__oarlock__, method, arguments, named)
+
     def blocking(self: Any, /, *arguments: Any, **named: Any) -> Any:
         target = self.__oarlock__
         return run(target.connection.call(method, arguments, named, target.options))
@@ -129,7 +133,7 @@ def _query_call(method: Method, is_async: bool) -> Callable[..., Any]:
         target = self.__oarlock__
         return await target.connection.call(method, arguments, named, target.options)
 
-    return coroutine if is_async else blocking
+    return watch if method.is_watch else coroutine if is_async else blocking
 
 
 def _proxy_method(procedure: Callable[..., Any], is_async: bool) -> Callable[..., Any]:

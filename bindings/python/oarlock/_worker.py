@@ -44,6 +44,7 @@ from ._machine import (
 from ._msgpack import pack, unpack
 from ._running import running
 from ._status import Status
+from ._tables._history import Budget
 from ._topics import NotYet, collecting
 
 log = logging.getLogger("oarlock.machine")
@@ -328,7 +329,7 @@ class Worker(threading.Thread):
     def __init__(self, server: int, machines: Machines, captures: dict[int, Any], kinds: int, name: str) -> None:
         super().__init__(name=name, daemon=True)
         self._server, self._machines, self._captures, self._kinds = server, machines.by_group, captures, kinds
-        self._host = Host()
+        self._host, self._budget = Host(), Budget()
         self._handlers: dict[int, Callable[[_abi.Work], bytes]] = {
             _abi.WORK_APPLY: self._apply,
             _abi.WORK_QUERY: self._query,
@@ -422,8 +423,16 @@ class Worker(threading.Thread):
             status = error.code if isinstance(error, Error) and work.kind == _abi.WORK_SNAPSHOT_WRITE else Status.ERR_STATE_MACHINE
             return status, text.encode(errors="replace")
 
+    def _machine_at(self, work: _abi.Work) -> StateMachine:
+        """Returns the state machine of an item that may read or write the history of a table."""
+        machine = self._machines[work.group]
+        if isinstance(machine, Layer) and machine._has_tables and (bytes_max := work.history_bytes_max):
+            self._budget.bytes_max = bytes_max
+            machine._follow_progress(work.applied, work.replaced, self._budget)
+        return machine
+
     def _apply(self, work: _abi.Work) -> bytes:
-        machine, entries = self._machines[work.group], decode_entries(work)
+        machine, entries = self._machine_at(work), decode_entries(work)
         self._host.entries = entries
         if work.result_bytes_max and isinstance(machine, Layer):
             machine._limit_results(work.result_bytes_max)
@@ -443,12 +452,12 @@ class Worker(threading.Thread):
     def _query(self, work: _abi.Work) -> bytes:
         if work.entry_count:
             hand_over = functools.partial(_abi.library().work_answer, self._server, work.id)
-            return answer_queries(self._machines[work.group], decode_entries(work), work.time / 1e9, hand_over)
+            return answer_queries(self._machine_at(work), decode_entries(work), work.time / 1e9, hand_over)
         request = _abi.string_at(work.data, work.data_len) if work.data_len else b""
-        return as_result(self._machines[work.group].query(request), "query")
+        return as_result(self._machine_at(work).query(request), "query")
 
     def _rows(self, work: _abi.Work) -> bytes:
-        return pack(cast(Layer, self._machines[work.group])._stored_rows(unpack(_abi.string_at(work.data, work.data_len))))
+        return pack(cast(Layer, self._machine_at(work))._stored_rows(unpack(_abi.string_at(work.data, work.data_len))))
 
     def _prepare_snapshot(self, work: _abi.Work) -> bytes:
         self._captures[work.id] = self._machines[work.group].prepare_snapshot()

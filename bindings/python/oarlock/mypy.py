@@ -23,6 +23,7 @@ _PROXY = "oarlock._proxy.Proxy"
 _SHARDS = "oarlock._shards.Shards"
 _OPENERS = ("oarlock._aio_proxy.connect", "oarlock._aio_proxy.serve")
 _NOT_AWAITED = "oarlock.collections.Lock.hold"
+_WATCH = "oarlock._watch.Watch"
 
 _MemberContext = Union[AttributeContext, MethodSigContext]
 
@@ -130,7 +131,9 @@ class _ProxyPlugin(Plugin):
 
     def _awaited(self, method: FunctionLike) -> FunctionLike:
         def convert(item: CallableType) -> CallableType:
-            return item.copy_modified(ret_type=self._coroutine(item.ret_type))
+            result = get_proper_type(item.ret_type)
+            is_watch = isinstance(result, Instance) and result.type.fullname == _WATCH
+            return item if is_watch else item.copy_modified(ret_type=self._coroutine(item.ret_type))
 
         return convert(method) if isinstance(method, CallableType) else Overloaded([convert(item) for item in method.items])
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
@@ -129,3 +130,21 @@ def test_a_loop_by_an_index_takes_bounds_of_its_fields() -> None:
     assert [part.size for part in reversed(parts.values())] == [2, 4] and next(reversed(parts)).upper() == "NUT"
     if TYPE_CHECKING:
         next(parts.range(by="size"))[1].upper()  # type: ignore[attr-defined]
+
+
+@oarlock.replicated
+class Prices:
+    def __init__(self) -> None:
+        self.prices: oarlock.Table[str, float] = oarlock.Table()
+
+    @oarlock.watch("prices")
+    def prices_from(self, first: str) -> Iterator[tuple[str, float]]:
+        return self.prices.range(first)
+
+
+def follow(shop: Prices) -> None:
+    """Only mypy checks this function: a watch has the types of its arguments, its keys and its rows."""
+    shop.prices_from(1)  # type: ignore[arg-type]
+    for batch in shop.prices_from("a").using(old=True):
+        print([change.key.upper() + change.row.hex() for change in batch.rows])
+        batch.rows[0].row.upper()  # type: ignore[attr-defined]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Optional, Union
 
-from test_typed import Office, Stock
+from test_typed import Office, Prices, Stock
 from typing_extensions import assert_type
 
 import oarlock
@@ -70,6 +70,13 @@ async def collections(client: oarlock.aio.Client) -> None:
     async with oarlock.aio.connect(List[int], client) as numbers:
         print(await numbers[0] + len(await numbers[1:]))
         await numbers.append("1")  # error: arg-type
+
+
+async def watches(client: oarlock.aio.Client) -> None:
+    async with oarlock.aio.connect(Prices, client) as shop:
+        shop.prices_from(1)  # error: arg-type
+        async for batch in shop.prices_from("a"):
+            batch.rows[0].row.upper()  # error: attr-defined
 
 
 def without_a_cluster(jobs: Queue[str], anything: List, position: Union[int, slice]) -> None:

@@ -25,7 +25,7 @@ from ._abi_types import checked_int as checked_int
 from ._abi_types import decode_schema as decode_schema
 
 ABI_MAJOR = 1
-ABI_MINOR = 11
+ABI_MINOR = 12
 FOREVER = -1
 SERVER_PULL = 1
 SERVER_SHARED_PORT = 2
@@ -155,7 +155,7 @@ class Work(SizedStruct):
         "struct_size u32, kind u32, id u64, group u64, entries pointer, entry_count size, data pointer, "
         "data_len size, snapshot u64, writer pointer, reader pointer, index u64, time i64, records pointer, "
         "record_count size, flags u32, level u32, version u64, schema texts, schema_count size, shard shard, "
-        "result_bytes_max u64"
+        "result_bytes_max u64, applied u64, replaced u64, history_bytes_max u64"
     )
 
 

@@ -53,6 +53,7 @@ class Declaration:
         row_items = (item for item in items_of(self.row) if " attribute=" not in item and " default=" not in item)
         self._items = frozenset((f"{self.path} {self.kind}", *row_items))
         self.indexes: tuple[Names, ...] = ()  # Only a new state has them, so ``require_new_tables`` sets them.
+        self.is_watched = False  # The class has a watch of it.
 
     def indexed_fields(self, names: Names, is_restricted: bool = False) -> list[Field]:
         """Raises TypeError unless the rows have these fields, with types that an index can order. For ``is_restricted``, see

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from .._msgpack import pack
+from ._histories import Histories
 from ._records import escaped, unescaped
 from ._rows import Rows
 
@@ -20,7 +21,7 @@ def table_sizes(tables: Iterable[Rows]) -> list[dict[str, Any]]:
     ]
 
 
-def stored_rows(tables: Iterable[Rows], request: dict[str, Any]) -> dict[str, Any]:
+def stored_rows(tables: Iterable[Rows], histories: Histories, request: dict[str, Any]) -> dict[str, Any]:
     """Returns the result of the client protocol's method ``rows``."""
     by_name = {rows.name: rows for rows in tables}
     if (rows := by_name.get(request["table"])) is None:
@@ -34,8 +35,15 @@ def stored_rows(tables: Iterable[Rows], request: dict[str, Any]) -> dict[str, An
         "keys": keys,
         "rows": values,
     }
+    bounds = escaped(request["from"] or b""), escaped(request["to"]) if request["to"] else None
+    if request.get("follows"):
+        answer = histories.poll(rows).read(bounds, request.get("position", ""), False, max(request["limit"], 1))
+        keys += (unescaped(change.key) for change in answer.changes)
+        values += (unescaped(change.new[len(change.key) :]) for change in answer.changes)
+        indexes = [change.entry for change in answer.changes]
+        return {**page, "indexes": indexes, "reset": answer.reset, "exact": answer.exact, "position": answer.position}
     size = 0
-    for record in rows.records.scan(escaped(request["from"] or b""), escaped(request["to"]) if request["to"] else None):
+    for record in rows.records.scan(*bounds):
         key = rows.key_of(record)
         if len(keys) == request["limit"] or size >= PAGE_BYTES:
             return {**page, "next": unescaped(key)}

@@ -106,7 +106,7 @@ class _Recorder:
 def call_generator(model: Model, kind: str, make_call: Optional[MakeCall], previous: Optional[Model] = None) -> Optional[Callable[[random.Random], bytes]]:
     """Returns a function that encodes a random "command" or "query", or None if the class has no such method. The calls of
     ``make_call`` are encoded as during a rollout from ``previous``, so without the defaults that it lacks."""
-    methods = [method for _, method in sorted(model.methods.items()) if method.kind == kind]
+    methods = [method for _, method in sorted(model.methods.items()) if method.kind == kind and not method.is_watch]
     proxy = new_proxy(Target(cast(Connection, _Recorder(model, previous)), model.root, Options(None)))
 
     def generate(rng: random.Random) -> bytes:
