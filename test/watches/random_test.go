@@ -3,6 +3,7 @@ package watches
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -158,9 +159,11 @@ func (m *mirror) check(c oarlock.Change[string, row]) error {
 	case had != c.HasOld || old != c.Old:
 		return fmt.Errorf("a gap or a repeat: the mirror has %v, but the old row is %v", old, c.Old)
 	case c.Index == 0 && m.isListed:
-		return fmt.Errorf("a listed row after the listing")
+		return errors.New("a listed row after the listing")
 	case c.Index == 0:
 		return nil
+	case !c.Deleted && c.Row.Index != c.Index && c.Row.Extra != c.Old.Extra+1:
+		return fmt.Errorf("neither that entry nor the fill has written %v", c.Row)
 	case c.Index < m.last.Index || c.Index == m.last.Index && c.Key <= m.last.Key:
 		return fmt.Errorf("it follows the key %s of entry %d", m.last.Key, m.last.Index)
 	}

@@ -15,8 +15,11 @@ import (
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/testcluster"
+	"github.com/oarlock/oarlock/internal/watch"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/server/servertest"
@@ -312,6 +315,62 @@ func TestRollbackAndRestoreResetTheReadersOfANodeWithRowsOnDisk(t *testing.T) {
 	}
 }
 
+func TestModelWithoutViewsAnswersAWatchBetweenItsCommands(t *testing.T) {
+	type state struct {
+		Rows  oarlock.Table[string, firstRow]
+		Names map[string]bool
+	}
+	model := oarlock.NewModel(&state{}, func(s *state, e oarlock.Entry, key string) (int, error) {
+		s.Rows.Put(key, firstRow{Index: e.Index})
+		return 0, errRefused
+	}).NotAtomic().Errors(errRefused)
+	all := oarlock.NewWatch(model, "all", "Rows", func(s *state, _ struct{}) oarlock.Range[string, firstRow] { return s.Rows.Prefix("", 0) })
+	bubble.Test(t, func(t *testing.T) {
+		c := servertest.Start(t, servertest.Options{Servers: 1, Machine: func(raft.ServerID) statemachine.StateMachine { return model.New() }})
+		put := func(key string) {
+			_, err := model.Propose(t.Context(), c.Client(), key)
+			assert.ErrorIs(t, err, errRefused)
+		}
+		put("listed")
+		require.NoError(t, c.Settle(t.Context()))
+		next := pulled(t, all.Follow(t.Context(), c.Client(), struct{}{}, oarlock.WatchOptions{}))
+		require.Equal(t, "listed", next().Rows[0].Key)
+		time.AfterFunc(time.Second, func() { put("changed") })
+		require.Equal(t, "changed", next().Rows[0].Key, "a command that is not atomic keeps its writes")
+		time.Sleep(time.Second)
+	})
+}
+
+func TestTableWithoutAWatchIsRecordedUntilAMinuteAfterItsLastPoll(t *testing.T) {
+	type state struct{ Rows oarlock.Table[uint8, bool] }
+	model := oarlock.NewModel(&state{}, func(s *state, _ oarlock.Entry, key uint8) (int, error) {
+		if !s.Rows.Delete(key) {
+			s.Rows.Put(key, true)
+		}
+		return 0, nil
+	})
+	bubble.Test(t, func(t *testing.T) {
+		m, request := model.New(), wire.RowsRequest{Table: "Rows", Limit: 10, Follows: true}
+		progress := watch.Progress{Budget: &watch.Budget{BytesMax: 1 << 20}, Running: t.Context()}
+		toggleAndPoll := func(pause time.Duration) wire.ClientRows {
+			time.Sleep(pause)
+			progress.Index++
+			m.Apply(oarlock.Entry{Index: progress.Index, Command: model.Encode(7)})
+			m.(apply.ProgressFollower).FollowProgress(progress)
+			page, err := m.(apply.Reporter).Rows(request)
+			require.NoError(t, err)
+			request.Position = page.Position
+			return page
+		}
+		require.Equal(t, []uint64{0}, toggleAndPoll(0).Indexes)
+		deleted := toggleAndPoll(50 * time.Second)
+		require.Equal(t, []uint64{2}, deleted.Indexes)
+		require.Empty(t, deleted.Rows[0])
+		require.False(t, toggleAndPoll(50*time.Second).Reset)
+		require.True(t, toggleAndPoll(70*time.Second).Reset)
+	})
+}
+
 func TestMisuseOfAWatchIsExplained(t *testing.T) {
 	type state struct {
 		Rows, Others oarlock.Table[int, int]
@@ -326,13 +385,13 @@ func TestMisuseOfAWatchIsExplained(t *testing.T) {
 		func() { oarlock.NewWatch(model, "rows", "rows", selects) })
 	require.PanicsWithValue(t, "oarlock: NewWatch: the function returns a Range[int, int], but the table Texts is a Table[int, string]; return a range of that table",
 		func() { oarlock.NewWatch(model, "rows", "Texts", selects) })
-	watch := oarlock.NewWatch(model, "rows", "Rows", selects)
+	misused := oarlock.NewWatch(model, "rows", "Rows", selects)
 	for which := range 5 {
 		want := "must return an ascending range of the table state.Rows"
 		if which == 0 {
 			want = "needs a server that runs the model itself"
 		}
-		for _, err := range watch.Follow(t.Context(), atMachine{model.New()}, which, oarlock.WatchOptions{}) {
+		for _, err := range misused.Follow(t.Context(), atMachine{model.New()}, which, oarlock.WatchOptions{}) {
 			require.ErrorContains(t, err, want)
 		}
 	}
