@@ -24,9 +24,11 @@ type Filler[K comparable, V any] struct {
 //
 // The fill begins when every member has the release, and runs in batches between commands, also after a restart or a failover.
 // The fills of one table run one after another, so declare a new Fill below the earlier ones.
-// Commands must set the new field themselves, and the function also gets rows that they have written. It must be as
-// deterministic as a command. If it fails, the fill halts at that row, and tries it again each minute. `oarlock upgrade
-// status` shows the progress.
+//
+// From its beginning, commands read each row as the function returns it, and the fill skips the rows that they write. So they must
+// set the new field in new rows. Queries, watches and indexes have the stored rows. The function must be as deterministic as a
+// command, and may run several times for one row. If it fails, commands get the stored row; the fill halts there, and tries it
+// again each minute. `oarlock upgrade status` shows the progress.
 //
 // Call NewFill before the model's first use. It panics if the state lacks such fields.
 func NewFill[S, C, R any, K comparable, V any](model *Model[S, C, R], field, table string, fill func(key K, row V) (V, error)) *Filler[K, V] {

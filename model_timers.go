@@ -83,5 +83,5 @@ func (m timedMachine) expire(index uint64, nanos int64) {
 		m.state.Fire(field, key, nanos, func() { m.model.onTimer[field](m.state.Modify(), Entry{Index: index, Time: nanos}, key) })
 		m.state.ResetOuterFields()
 	})
-	m.state.RunFills(nanos, m.active)
+	m.state.RunFills(nanos)
 }

@@ -139,12 +139,25 @@ func (s *State) UndoesAllFailures() bool { return s.fieldCopy != nil && !s.undoe
 // Execute runs a command's function, as UseTables does. If commands are atomic, an error leaves the state as it was.
 func (s *State) Execute(function func() error) error {
 	if s.fieldCopy == nil {
-		return s.UseTables(true, function)
+		return s.Change(function)
 	}
 	return s.executeAtomically(function)
 }
 
-func (s *State) executeAtomically(function func() error) error {
+// Change is like Execute, but never undoes anything.
+func (s *State) Change(function func() error) error {
+	if s.codec.fills != nil {
+		s.openFills()
+		defer s.closeFills(true)
+	}
+	return s.UseTables(true, function)
+}
+
+func (s *State) executeAtomically(function func() error) (err error) {
+	if s.codec.fills != nil {
+		s.openFills()
+		defer func() { s.closeFills(err == nil) }()
+	}
 	log := &s.tables.undo
 	for _, t := range s.timers {
 		t.content().undo = log
@@ -153,7 +166,7 @@ func (s *State) executeAtomically(function func() error) error {
 	s.histories.save()
 	log.begin()
 	defer log.end()
-	err := s.survive(function)
+	err = s.survive(function)
 	if err != nil {
 		s.fieldCopy.restore(s.root)
 		log.revert()

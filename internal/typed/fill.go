@@ -16,7 +16,10 @@ import (
 )
 
 // Fill is the underlying type of oarlock.Fill. The codec stores it as a string (design/tables.md#fills).
-type Fill struct{ progress string }
+type Fill struct {
+	progress string
+	written  string // a line break and a key for each row that the fill must skip
+}
 
 const (
 	fillDescription = "fill"
@@ -47,11 +50,13 @@ type fillProgress struct {
 	Rows      uint64 `json:"rows"` // at the beginning
 	Due       int64  `json:"due"`
 	Halted    bool   `json:"halted,omitempty"`
+	Once      bool   `json:"once,omitempty"` // commands see filled rows, and the fill skips those that they write
 
 	After []string `json:"after,omitempty"` // the stored names of the fills that must finish first
 }
 
 func parseProgress(text string) (p fillProgress, err error) {
+	text, _, _ = strings.Cut(text, "\n")
 	if err := json.Unmarshal([]byte(text), &p); err != nil {
 		return p, fmt.Errorf("its progress is damaged: %w", err)
 	}
@@ -118,9 +123,10 @@ func DeclareFill[K comparable, V any](c *Codec, field, table string, functionAt 
 
 // fillRun is what one replica knows of a fill, apart from the replicated value.
 type fillRun struct {
-	text   string // the value that parsed describes
-	parsed fillProgress
-	cause  string // why it has halted; empty after a restart, until the next attempt
+	text    string // the value that parsed describes
+	parsed  fillProgress
+	cause   string // why it has halted; empty after a restart, until the next attempt
+	written writtenKeys
 }
 
 // unfinishedFills yields the active fills that are not done, by their positions in Codec.fills.
@@ -185,7 +191,7 @@ func (s *State) FinishEmptyFills() {
 	for _, value := range s.unfinishedFills {
 		if !s.tables.hasRows() {
 			s.Modify()
-			value.progress = fillDone
+			*value = Fill{progress: fillDone}
 		}
 	}
 }
@@ -205,8 +211,19 @@ func (s *State) beginFills() {
 		f := s.codec.fills[i]
 		p := s.tables.named(f.table).beginFill(f.BatchRows)
 		p.After = s.fillsUnderWay(f.table) // The function may read what those write, and cannot ask whether they are done.
-		fillIn(s.root.Field(f.index)).progress = s.fillRuns[i].store(p)
+		p.Once = !s.fillsMissMovedRows() && !s.awaitsOldFill(p.After)
+		*fillIn(s.root.Field(f.index)) = Fill{progress: s.fillRuns[i].store(p)}
 	}
+}
+
+// awaitsOldFill reports whether one of the named fills has begun below level 4. A command cannot see its result in advance.
+func (s *State) awaitsOldFill(names []string) bool {
+	for i, value := range s.unfinishedFills {
+		if slices.Contains(names, s.codec.fills[i].stored) && !s.progressOf(i, value).Once {
+			return true
+		}
+	}
+	return false
 }
 
 // fillsUnderWay returns the fills of a table that have begun, and are not done. All names are the stored ones.
@@ -220,7 +237,7 @@ func (s *State) fillsUnderWay(table string) (names []string) {
 }
 
 // RunFills runs one batch of each fill that is due at the cluster time now. FinishEmptyFills must precede it.
-func (s *State) RunFills(now int64, version uint64) {
+func (s *State) RunFills(now int64) {
 	if s.codec.fills == nil {
 		return
 	}
@@ -229,26 +246,31 @@ func (s *State) RunFills(now int64, version uint64) {
 	for hasRun := true; hasRun; {
 		hasRun = false
 		for i, value := range s.runnableFills {
-			if p := s.progressOf(i, value); p.Due <= now {
-				value.progress, hasRun = s.runBatch(i, p, now, version), true
+			if s.progressOf(i, value).Due <= now {
+				s.runBatch(i, value, now)
+				hasRun = true
 			}
 		}
 	}
 }
 
-// runBatch returns the next value of a fill.
-func (s *State) runBatch(i int, p fillProgress, now int64, version uint64) string {
+func (s *State) runBatch(i int, value *Fill, now int64) {
 	s.Modify()
-	f := s.codec.fills[i]
+	f, run, p := s.codec.fills[i], &s.fillRuns[i], s.progressOf(i, value)
 	if f.change == nil { // The restore and the activation have refused that, unless a command has reset the field.
 		panic(&statemachine.Broken{Err: unfinishedFillError(f.stored)})
 	}
 	t := s.tables.named(f.table)
-	failure := s.UseTables(true, func() error { return t.fillBatch(&p, f, version) })
-	if p.Next == nil {
-		return fillDone
+	run.written.load(value.written)
+	failure := s.UseTables(true, func() error { return t.fillBatch(&p, f, s.ActiveVersion(), &run.written) })
+	if s.topics != nil { // The function cannot mark topics. An overwritten set wakes every query.
+		*s.topics = statemachine.Topics{}
 	}
-	return s.fillRuns[i].pause(p, now, failure)
+	if p.Next == nil {
+		*value, *run = Fill{progress: fillDone}, fillRun{}
+	} else {
+		value.progress = run.pause(p, now, failure)
+	}
 }
 
 // pause returns the value of a fill after a batch that has not finished it.
@@ -283,7 +305,7 @@ func (t *table) beginFill(batchRows int) fillProgress {
 }
 
 // fillBatch advances p, whose Next is nil after the last row. After a failure, Next is the failing row.
-func (t *table) fillBatch(p *fillProgress, f *FillField, version uint64) error {
+func (t *table) fillBatch(p *fillProgress, f *FillField, version uint64, written *writtenKeys) error {
 	var keys [][]byte
 	if t.count > 0 {
 		for key := range t.tree.Range(rows.Span{From: p.Next, To: rows.After(p.Last)}) {
@@ -297,6 +319,10 @@ func (t *table) fillBatch(p *fillProgress, f *FillField, version uint64) error {
 		p.Next = encoded
 		if i == p.BatchRows {
 			return nil
+		}
+		if written.set[string(written.encode(encoded))] {
+			p.Filled++
+			continue
 		}
 		key, row := reflect.New(keyType).Elem(), reflect.New(rowType).Elem()
 		t.mustRead(decodeKey(encoded, key))

@@ -38,6 +38,7 @@ func (s *State) FollowLevel(level uint64) {
 func (s *State) setLevel(level uint64) {
 	s.level, s.view = level, nil
 	s.tables.level = level
+	s.markAwaitedFills()
 	s.fieldCopy = nil
 	if s.isAtomic() {
 		s.fieldCopy = newFieldCopy(s.trees.state)

@@ -23,6 +23,9 @@ const unannouncedLevelMin = level2
 // hidesEditsOfResults reports whether a command's result lacks drop marks, and a field that was renamed without a tag.
 func (s *State) hidesEditsOfResults() bool { return s.level < level4 }
 
+// fillsMissMovedRows reports whether a fill that begins now shows commands the stored rows, and also changes those that they write.
+func (s *State) fillsMissMovedRows() bool { return s.level < level4 }
+
 // Below level 3.
 
 // omitsLevelMark reports whether a state that follows entries writes the snapshots that 0.10.0 reads.

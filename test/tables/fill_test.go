@@ -268,9 +268,11 @@ type tillStage struct {
 	snapshot []byte
 }
 
-func (s tillStage) restoreInto(m modelMachine) error {
+func (s tillStage) restoreInto(m modelMachine) error { return s.restoreAt(3, m) }
+
+func (s tillStage) restoreAt(level uint64, m modelMachine) error {
 	m.SetRowStore(rows.Memory{})
-	if err := m.SetSchema(statemachine.Schema{Items: s.schema, Level: 3}); err != nil {
+	if err := m.SetSchema(statemachine.Schema{Items: s.schema, Level: level}); err != nil {
 		return err
 	}
 	return m.Restore(bytes.NewReader(s.snapshot))
