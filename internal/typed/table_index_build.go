@@ -24,12 +24,12 @@ func (s *tableSet) interruption() error {
 	return context.Cause(s.interrupt)
 }
 
-// newIndexes returns an empty tree for each index, and one for the tails of long keys.
+// newIndexes returns empty trees for tableContent.indexes.
 func (t *table) newIndexes() (indexes []rows.Tree) {
 	if len(t.indexers) == 0 {
 		return nil
 	}
-	for range len(t.indexers) + 1 {
+	for range 2*len(t.indexers) + 1 {
 		indexes = append(indexes, t.set.store.NewTree())
 	}
 	return indexes
@@ -44,7 +44,7 @@ func (c *tableContent) dropIndexes() {
 // buildIndexes gives c new indexes for its rows. It loads sorted runs, which is much faster than single writes.
 func (t *table) buildIndexes(c *tableContent) error {
 	c.dropIndexes()
-	c.indexes = t.newIndexes()
+	c.indexes, c.hasCutEntries = t.newIndexes(), false
 	if len(c.indexes) == 0 || c.count == 0 {
 		return nil
 	}
@@ -67,6 +67,7 @@ func (t *table) buildIndexes(c *tableContent) error {
 	if err != nil {
 		return fmt.Errorf("oarlock: cannot build the indexes of %s: %w", t.path, err)
 	}
+	c.hasCutEntries = run.hasCutEntries
 	return nil
 }
 

@@ -21,8 +21,8 @@ type indexLoop struct {
 
 	deriver *deriver
 	// hasTurn says whether the loop has yielded an entry, or will come to it. Any other entry has a turn if its row had it at
-	// the start.
-	hasTurn   map[string]bool
+	// the start. It is by the row's key and then by the key in the index, because a write can cut an entry.
+	hasTurn   map[string]map[string]bool
 	postponed []indexEntry // the entries ahead to which rows have moved, in the loop's order
 }
 
@@ -44,7 +44,7 @@ func (l *indexLoop) run(yield func(indexEntry) bool) {
 		t.indexLoops = slices.DeleteFunc(t.indexLoops, func(other *indexLoop) bool { return other == l })
 	}()
 	continues := true
-	t.eachEntry(l.indexer, l.span, func(entry indexEntry) bool {
+	t.eachEntry(l.indexer, l.span, position{}, func(entry indexEntry) bool {
 		if len(l.postponed) > 0 {
 			entry.stored = bytes.Clone(entry.stored) // The body may call the tree before this entry has its turn.
 		}
@@ -101,17 +101,23 @@ func (l *indexLoop) successor(entry indexEntry) indexEntry {
 		return entry
 	}
 	if l.hasTurn == nil {
-		l.hasTurn = map[string]bool{}
+		l.hasTurn = map[string]map[string]bool{}
 	}
-	l.hasTurn[string(entry.stored)] = false
+	turns := l.hasTurn[string(t.key)]
+	if turns == nil {
+		turns = map[string]bool{}
+		l.hasTurn[string(t.key)] = turns
+	}
+	turns[string(entry.indexKey(len(t.key)))] = false
 	original := l.entriesOf(t.key, old)
 	for _, candidate := range current {
-		hasTurn, isKnown := l.hasTurn[string(candidate.stored)]
+		indexKey := candidate.indexKey(len(t.key))
+		hasTurn, isKnown := turns[string(indexKey)]
 		if !isKnown {
 			hasTurn = l.contains(original, candidate)
 		}
 		if !hasTurn {
-			l.hasTurn[string(candidate.stored)] = true
+			turns[string(indexKey)] = true
 			return candidate
 		}
 	}
@@ -137,9 +143,4 @@ func (l *indexLoop) contains(sorted []indexEntry, entry indexEntry) bool {
 }
 
 // compare compares entries in the loop's order.
-func (l *indexLoop) compare(a, b indexEntry) int {
-	if l.span.Backward {
-		return b.compare(a)
-	}
-	return a.compare(b)
-}
+func (l *indexLoop) compare(a, b indexEntry) int { return a.compareIn(l.span, b) }

@@ -69,7 +69,7 @@ func (r Range) Count() (count int) {
 	}
 	t.set.isRunning = true
 	if r.indexer != nil {
-		t.eachEntry(r.indexer, span, func(indexEntry) bool { return add() })
+		t.eachEntry(r.indexer, span, position{}, func(indexEntry) bool { return add() })
 	} else {
 		t.tree.Range(span)(func(_, _ []byte) bool { return add() })
 	}

@@ -74,12 +74,16 @@ func (s *State) View() *View {
 	return v
 }
 
-// freeze leaves out the trees of an empty table, which no method reads.
+// freeze leaves out the trees that no method reads: those of an empty table, and those for cut entries if there are none.
 func (c *tableContent) freeze(at *rows.Moment) tableContent {
-	frozen := tableContent{codec: c.codec, count: c.count}
+	frozen := tableContent{codec: c.codec, count: c.count, hasCutEntries: c.hasCutEntries}
 	if c.count > 0 {
-		frozen.tree, frozen.indexes = c.tree.Freeze(at), make([]rows.Tree, len(c.indexes))
-		for i, index := range c.indexes {
+		indexes := c.indexes
+		if !c.hasCutEntries {
+			indexes = indexes[:len(indexes)/2]
+		}
+		frozen.tree, frozen.indexes = c.tree.Freeze(at), make([]rows.Tree, len(indexes))
+		for i, index := range indexes {
 			frozen.indexes[i] = index.Freeze(at)
 		}
 	}

@@ -18,6 +18,7 @@ import (
 type shelved struct {
 	Shelves []int
 	Text    string
+	Repeats int
 }
 
 type stacks struct {
@@ -25,7 +26,7 @@ type stacks struct {
 	Cards oarlock.Table[int, *pb.NarrowCard]
 }
 
-var byShelf = oarlock.NewIndex(func(_ string, b shelved) []int { return b.Shelves })
+var byShelf = oarlock.NewIndex(func(_ string, b shelved) []int { return slices.Repeat(b.Shelves, 1+b.Repeats) })
 
 func (s *stacks) keepIndexes() { s.Books = oarlock.Indexed(byShelf) }
 
@@ -85,9 +86,9 @@ func TestPagesContinueAtTheirCursorWhileRowsChange(t *testing.T) {
 	for _, traits := range [][]trait{{indexedProgram}, nil} {
 		m, books := newMachine[stacks](traits...), map[string]shelved{}
 		change := func() {
-			// An index cuts long keys, and sorts those with one beginning by their hashes.
+			// An index cuts some entries with long keys, and sorts those with one beginning by their hashes.
 			title := strings.Repeat("t", 300*r.IntN(2)) + string(rune('a'+r.IntN(20)))
-			books[title] = shelved{Shelves: []int{r.IntN(4), r.IntN(4)}, Text: string(rune('a' + r.IntN(20)))}
+			books[title] = shelved{Shelves: []int{r.IntN(4), r.IntN(4)}, Text: string(rune('a' + r.IntN(20))), Repeats: pick(r, 0, cuttingRepeats)}
 			if r.IntN(4) == 0 {
 				delete(books, title)
 			}
@@ -144,7 +145,7 @@ func TestOnlyAQueryEndsItsPageByTheLimitOnResults(t *testing.T) {
 	}))
 	require.NoError(t, m.read(func(s *stacks) {
 		books, cards := count(s)
-		require.InDelta(t, 1000/len(" ab  Shelves  Text "), books, 20)
+		require.InDelta(t, 1000/len(" ab  Shelves  Text  Repeats "), books, 20)
 		require.Less(t, cards, 500)
 	}))
 	require.NoError(t, m.write(func(s *stacks) { s.Books.Put("", shelved{Text: strings.Repeat("x", 1500)}) }))
