@@ -6,6 +6,7 @@ import (
 	"path"
 	"runtime"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/typed"
 )
 
@@ -24,7 +25,7 @@ func NewIndex[I, K comparable, V any](keys func(key K, row V) []I) *Index[I, K, 
 		panic("oarlock: NewIndex: the function is nil")
 	}
 	_, file, line, _ := runtime.Caller(1) // There always is a caller.
-	indexer, err := typed.NewIndexer(keys, fmt.Sprintf("%s:%d", path.Base(file), line))
+	indexer, err := typed.NewIndexer(keys, fmt.Sprintf("%s:%d", path.Base(file), line), apply.ProcessBuild)
 	if err != nil {
 		panic("oarlock: NewIndex: " + err.Error())
 	}

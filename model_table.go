@@ -83,7 +83,8 @@ type Page[K comparable, V any] struct {
 // before its first row.
 //
 // Commands may run between two pages. A row that keeps its place in the range appears exactly once. A cursor is text that is safe
-// in a URL. It is not secret: it holds the next row's keys. Page fails if the cursor is malformed, or if rowsMax is less than 1.
+// in a URL. It is not secret: it holds the next row's keys. Page fails if rowsMax is less than 1, or if the cursor is malformed or
+// belongs to another table, index, prefix or direction. A command cannot tell apart two indexes with the same type of key.
 func (t *Table[K, V]) Page(of interface{ selection() *typed.Selection }, cursor string, rowsMax int) (page Page[K, V], err error) {
 	if of == nil {
 		of = t.whole()

@@ -26,6 +26,9 @@ func (s *State) hidesEditsOfResults() bool { return s.level < level4 }
 // fillsMissMovedRows reports whether a fill that begins now shows commands the stored rows, and also changes those that they write.
 func (s *State) fillsMissMovedRows() bool { return s.level < level4 }
 
+// cursorsNameNoList reports whether a page's cursor has only keys, and a command refuses any other.
+func (s *tableSet) cursorsNameNoList() bool { return s.level < level4 }
+
 // Below level 3.
 
 // omitsLevelMark reports whether a state that follows entries writes the snapshots that 0.10.0 reads.

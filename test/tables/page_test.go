@@ -83,8 +83,11 @@ func (l listing) entries(books map[string]shelved) (entries []shelfEntry) {
 
 func TestPagesContinueAtTheirCursorWhileRowsChange(t *testing.T) {
 	r := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
-	for _, traits := range [][]trait{{indexedProgram}, nil} {
+	for i, traits := range [][]trait{{indexedProgram}, nil, {indexedProgram}, nil} {
 		m, books := newMachine[stacks](traits...), map[string]shelved{}
+		if i < 2 {
+			m.announce(t)
+		}
 		change := func() {
 			// An index cuts some entries with long keys, and sorts those with one beginning by their hashes.
 			title := strings.Repeat("t", 300*r.IntN(2)) + string(rune('a'+r.IntN(20)))
@@ -99,7 +102,7 @@ func TestPagesContinueAtTheirCursorWhileRowsChange(t *testing.T) {
 				}
 			}))
 		}
-		for range 60 {
+		for range 30 {
 			l := listing{usesIndex: r.IntN(3) > 0, isBackward: r.IntN(2) == 0, shelf: r.IntN(5) - 1}
 			var first *shelfEntry
 			for cursor := ""; cursor != "" || first == nil; change() {
