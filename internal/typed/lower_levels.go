@@ -29,6 +29,9 @@ func (s *State) fillsMissMovedRows() bool { return s.level < level4 }
 // cursorsNameNoList reports whether a page's cursor has only keys, and a command refuses any other.
 func (s *tableSet) cursorsNameNoList() bool { return s.level < level4 }
 
+// snapshotsKeepDroppedFields reports whether a snapshot has the bytes of a dropped field until its row is written again.
+func (s *tableSet) snapshotsKeepDroppedFields() bool { return s.level < level4 }
+
 // Below level 3.
 
 // omitsLevelMark reports whether a state that follows entries writes the snapshots that 0.10.0 reads.

@@ -1,8 +1,11 @@
 package tables
 
 import (
+	"bytes"
+	"fmt"
 	"maps"
 	"math/rand/v2"
+	"reflect"
 	"testing"
 	"time"
 
@@ -133,5 +136,84 @@ func TestRestoreCountsExactlyTheElementsThatTheProgramDropsAtRandom(t *testing.T
 		// The rows still have the bytes of the dropped fields, but this snapshot has lost nothing.
 		require.NoError(t, light.load(light.save(t), light.Schema()))
 		require.Empty(t, light.Inspect().DroppedElements)
+	}
+}
+
+type (
+	// An heir has a secret at each kind of place. The later program drops it.
+	heir struct {
+		Name, Secret string
+		Partner      *heir
+		Children     []heir
+		Wards        map[string]heir
+		Twins        [2]*heir
+	}
+	discreetHeir struct {
+		Name     string
+		_        struct{} `oarlock:"dropped=Secret"`
+		Partner  *discreetHeir
+		Children []discreetHeir
+		Wards    map[string]discreetHeir
+		Twins    [2]*discreetHeir
+	}
+	estate         struct{ Heirs oarlock.Table[int, heir] }
+	discreetEstate struct {
+		Heirs oarlock.Table[int, discreetHeir]
+	}
+)
+
+const heirSecret = "0000-1111-2222"
+
+func randomHeir(r *rand.Rand, depth int) heir {
+	h := heir{Name: pick(r, "", fmt.Sprint(r.Int())), Secret: pick(r, "", heirSecret)}
+	for range r.IntN(depth + 1) {
+		switch other := randomHeir(r, depth-1); r.IntN(4) {
+		case 0:
+			h.Partner = &other
+		case 1:
+			h.Children = append(h.Children, other)
+		case 2:
+			h.Wards = map[string]heir{other.Name: other, "none": {}}
+		default:
+			h.Twins[r.IntN(2)] = &other
+		}
+	}
+	return h
+}
+
+func TestSnapshotsLoseARandomlyPlacedFieldExactlyWhenItsDropIsActiveAtLevel4(t *testing.T) {
+	e := newEnvironment(t, rand.New(rand.NewPCG(testcluster.Seed(t), 0)))
+	for round := range uint64(10) {
+		old, m := newMachine[estate](), newMachine[discreetEstate]()
+		old.level, m.level = 4-round%2, 4-round%2
+		old.start(t, rows.Memory{}, old.Schema())
+		require.NoError(t, old.write(func(s *estate) {
+			s.Heirs.Put(-1, heir{Secret: heirSecret})
+			for key := range 10 {
+				s.Heirs.Put(key, randomHeir(e.r, 4))
+			}
+		}))
+		backup := old.save(t)
+		hasSecret := func() bool { return bytes.Contains(m.save(t), []byte(heirSecret)) }
+		heirs := func() (all map[int]discreetHeir) {
+			require.NoError(t, m.read(func(s *discreetEstate) { all = maps.Collect(s.Heirs.All()) }))
+			return all
+		}
+		m.start(t, e.randomStore(), old.Schema())
+		for range 2 { // The second time is a rollback.
+			require.NoError(t, m.load(backup, old.Schema()))
+			require.True(t, hasSecret(), "the drop is not active")
+			require.NoError(t, m.ChangeSchema(m.Schema()))
+			want, hash := heirs(), m.StateHash()
+			for range 2 {
+				require.Equal(t, m.level < 4, hasSecret())
+				require.NoError(t, m.load(m.save(t), m.Schema()))
+				require.True(t, reflect.DeepEqual(want, heirs()))
+				require.Equal(t, hash, m.StateHash())
+			}
+			m.announce(t)
+			require.False(t, hasSecret(), "the rise must also remove what was dropped before it")
+		}
+		require.NoError(t, m.Close())
 	}
 }

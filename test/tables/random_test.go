@@ -378,7 +378,7 @@ func TestTablesEqualPlainMapsThroughReleasesRestartsAndRollbacks(t *testing.T) {
 	}
 	for i := range uint64(count) {
 		t.Run(fmt.Sprint(i), func(t *testing.T) {
-			h := history{environment: newEnvironment(t, rand.New(rand.NewPCG(seed, i))), level: 3 - i%2}
+			h := history{environment: newEnvironment(t, rand.New(rand.NewPCG(seed, i))), level: 4 - i%3}
 			h.run(steps)
 		})
 	}
