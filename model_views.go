@@ -23,15 +23,22 @@ type modelView struct {
 }
 
 // Query implements apply.MachineView.
-func (v *modelView) Query(query []byte) ([]byte, error) {
-	if v.model.isWatch(query) {
-		return v.shared.answer(query, v.run)
+func (v *modelView) Query(query []byte) ([]byte, error) { return v.QueryFor(nil, query) }
+
+// QueryFor implements apply.MachineView.
+func (v *modelView) QueryFor(caller apply.Caller, query []byte) ([]byte, error) {
+	switch {
+	case v.model.isWatch(query): // Other callers may share the answer.
+		return v.shared.answer(query, func(query []byte) ([]byte, error) { return v.run(nil, query) })
+	case isLocalRead(query): // Its caller waits until the function returns.
+		caller = nil
 	}
-	return v.run(query)
+	return v.run(caller, query)
 }
 
-func (v *modelView) run(query []byte) ([]byte, error) {
-	reader := v.Borrow()
+// run never ends a query whose caller is nil.
+func (v *modelView) run(caller typed.Caller, query []byte) ([]byte, error) {
+	reader := v.Borrow(caller)
 	defer v.Return(reader)
 	return v.model.answer(reader, v.version, v.requireUsed, query)
 }

@@ -28,7 +28,8 @@ func NotYet(topics ...string) error { return statemachine.NotYet(topics...) }
 // The function sees the state of one moment, and runs beside commands and other queries. So lock the variables that it shares
 // with those. But if the state has a map, a slice or a pointer outside its tables, commands and other queries wait for it.
 //
-// The function never runs after Read has returned. If ctx is done while the function is running, Read waits for it.
+// The function never runs after Read has returned. If ctx is done while the function is running, Read waits for it. So let
+// a long loop check ctx.
 // The error matches ErrBehind if this node's state machine is stuck or quarantined, or if its disk is full.
 //
 // Read sees only group 1, which Options.Machine runs. To read a shard, use NewQuery. If the node also runs the model as a
@@ -92,6 +93,10 @@ type readKey [len(localReadMark) + 16]byte
 // it cannot collide with a real one.
 const localReadMark = "\xc1\xa0local"
 
+func isLocalRead(query []byte) bool {
+	return len(query) == len(readKey{}) && string(query[:len(localReadMark)]) == localReadMark
+}
+
 type localRead struct {
 	key  readKey
 	mu   sync.Mutex               // held while read runs, because it may write to the caller's variables
@@ -149,7 +154,7 @@ var errOtherModel = fmt.Errorf("%w: the node does not run this Model: call the M
 // answer runs the Read or Wait callback whose key is query. local is false if the query does not come from Read or Wait.
 // requireUsed may refuse a call that would miss shards.
 func (l *localReads) answer(query []byte, state *typed.State, requireUsed func() error) (local bool, err error) {
-	if len(query) != len(readKey{}) || string(query[:len(localReadMark)]) != localReadMark {
+	if !isLocalRead(query) {
 		return false, nil
 	}
 	l.mu.Lock()

@@ -1,6 +1,8 @@
 package apply
 
 import (
+	"cmp"
+	"errors"
 	"sync/atomic"
 
 	"github.com/oarlock/oarlock/raft"
@@ -19,8 +21,16 @@ type Viewer interface {
 type MachineView interface {
 	// Query answers as the machine would have at the view's moment. It is safe for concurrent use.
 	Query(query []byte) ([]byte, error)
+	// QueryFor is like Query, but may fail as soon as the caller has left.
+	QueryFor(caller Caller, query []byte) ([]byte, error)
 	// Close is called once, on any goroutine, after all queries have returned.
 	Close()
+}
+
+// A Caller waits for the answer to a query (design/reads.md#abandoned-queries).
+type Caller interface {
+	// Departure returns the query's outcome if nobody waits for it any more, or else nil. It is safe for concurrent use.
+	Departure() error
 }
 
 // ViewerOf returns nil unless the machine has views.
@@ -77,21 +87,28 @@ func (v *View) Release() {
 }
 
 // Query is like Applier.Query.
-func (v *View) Query(q []byte) ([]byte, error) {
-	result, err := v.run(q)
+func (v *View) Query(caller Caller, q []byte) ([]byte, error) {
+	result, err := v.run(caller, q)
 	return result, withoutTopics(err, v.Index)
 }
 
 // RunWaiting is like Applier.RunWaiting, for a query that WaitList.Start or NextDue has got before the view's moment, or
 // before the next change after it.
-func (v *View) RunWaiting(w *WaitingQuery) error { return w.run(v.Index, v.changes, v.run) }
+func (v *View) RunWaiting(caller Caller, w *WaitingQuery) error {
+	return w.run(v.Index, v.changes, func(q []byte) ([]byte, error) { return v.run(caller, q) })
+}
 
-func (v *View) run(q []byte) ([]byte, error) {
+func (v *View) run(caller Caller, q []byte) ([]byte, error) {
 	if v.refusal != nil {
 		return nil, v.refusal
 	}
 	if err := v.owner.ReadRefusal(); err != nil {
 		return nil, err
 	}
-	return v.owner.queryMachine(v.machine, v.level, q, v.resultBytesMax)
+	query := func(q []byte) ([]byte, error) { return v.machine.QueryFor(caller, q) }
+	result, err := v.owner.queryMachine(query, v.level, q, v.resultBytesMax)
+	if err != nil && !errors.As(err, new(*QueryPanic)) {
+		err = cmp.Or(caller.Departure(), err) // A query that was ended is no failure of the application.
+	}
+	return result, err
 }

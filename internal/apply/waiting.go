@@ -140,6 +140,13 @@ func (w *WaitingQuery) Complete(result []byte, err error) {
 	}
 }
 
+// HasEnded reports whether the query has its outcome. It is safe for concurrent use.
+func (w *WaitingQuery) HasEnded() bool {
+	w.owner.mu.Lock()
+	defer w.owner.mu.Unlock()
+	return w.ended
+}
+
 // end removes the query from its list, and reports whether the caller must complete it.
 func (w *WaitingQuery) end() bool {
 	w.owner.mu.Lock()

@@ -89,6 +89,7 @@ type trial struct {
 	id                trialID
 	askedAt           time.Duration // used only in turns
 	returned, refused atomic.Bool
+	unwanted          atomic.Bool // its server no longer asks about it
 }
 
 // Complete implements Completion.
@@ -111,12 +112,22 @@ func (t *queryTrials) turn(now time.Duration) {
 		return
 	}
 	t.nextAt = now + r.group.HeartbeatInterval
+	t.endUnwanted(now)
 	t.findBlocked(now)
 	for _, b := range t.blocked {
 		if now >= b.refuseAt {
 			t.refuse(b)
 		} else {
 			t.ask(b)
+		}
+	}
+}
+
+// endUnwanted ends the trials on views whose queries no longer run, because each keeps old rows alive.
+func (t *queryTrials) endUnwanted(now time.Duration) {
+	for _, trials := range t.latest {
+		for _, known := range trials {
+			known.unwanted.Store(now-known.askedAt > 2*t.r.timeoutMax())
 		}
 	}
 }
@@ -294,7 +305,11 @@ func (t *queryTrials) serve(now time.Duration, m *raft.Message, n trialNotice) {
 		// Forget the trials that their server no longer asks about.
 		slices.SortFunc(earlier, func(a, b *trial) int { return cmp.Compare(b.askedAt, a.askedAt) })
 		begun := &trial{id: n.ID, askedAt: now}
-		t.latest[m.From] = append(earlier[:min(len(earlier), trialsMax)], begun)
+		kept := min(len(earlier), trialsMax)
+		for _, forgotten := range earlier[kept:] {
+			forgotten.unwanted.Store(true)
+		}
+		t.latest[m.From] = append(earlier[:kept], begun)
 		r.reads.handle(now, []Query{{Body: n.Query, Consistency: raft.Consistency{Level: raft.Bounded, MinIndex: n.Index}, InProcess: true, Done: begun}})
 	}
 }

@@ -129,18 +129,37 @@ func (j *ViewJob) Execute(run RunningQuery, view *apply.View) (failure Job, need
 		return nil, false
 	case err != nil:
 	case waits:
-		outcome.notePanic(view.RunWaiting(w))
+		outcome.notePanic(view.RunWaiting((*viewCaller)(q), w))
 		claimAnswer(&q.claimed)
 		return nil, true // The query may be due already, or this replica may be unfit to keep it.
 	default:
 		atomic.StoreUint32(&q.running, 1)
-		result, err = view.Query(q.Body)
+		result, err = view.Query((*viewCaller)(q), q.Body)
 		outcome.notePanic(err)
 	}
 	if claimAnswer(&q.claimed) {
 		apply.CompleteAt(q.Done, view.Index, result, err)
 	}
 	return nil, false
+}
+
+// viewCaller is the caller of a query that runs on a view.
+type viewCaller Query
+
+// Departure implements apply.Caller.
+func (c *viewCaller) Departure() error {
+	q := (*Query)(c)
+	isUnwanted := atomic.LoadUint32(&q.claimed) != 0 // It was refused while it ran.
+	switch done := q.Done.(type) {
+	case *apply.WaitingQuery:
+		isUnwanted = isUnwanted || done.HasEnded()
+	case *trial:
+		isUnwanted = isUnwanted || done.unwanted.Load()
+	}
+	if isUnwanted {
+		return errQueryCancelled
+	}
+	return q.abandoned()
 }
 
 // RefuseWaiting fails the queries that have not begun. Call it without the mutex, and then SkipWaiting with it.

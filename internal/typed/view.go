@@ -98,8 +98,9 @@ func (v *View) Close() {
 	}
 }
 
-// Borrow returns a reader: a State for one goroutine, which only queries may use. Pass it to Return afterwards.
-func (v *View) Borrow() *State {
+// Borrow returns a reader: a State for one goroutine, which only queries may use. Pass it to Return afterwards. Unless
+// caller is nil, its departure ends the function of UseTables at a read of a table.
+func (v *View) Borrow(caller Caller) *State {
 	reader, ok := v.shared.readers.Get().(*State)
 	if !ok {
 		reader = v.newReader()
@@ -107,6 +108,7 @@ func (v *View) Borrow() *State {
 	if reader.readerOf != v {
 		v.bind(reader)
 	}
+	reader.tables.caller = caller
 	return reader
 }
 
@@ -146,6 +148,7 @@ func (v *View) Return(reader *State) {
 			t.indexNotes = indexNotes{}
 		}
 	}
+	reader.tables.caller = nil
 	v.shared.readers.Put(reader)
 }
 
@@ -171,11 +174,18 @@ func (s *State) adoptReadersNotes() {
 	}
 }
 
-// rowsPerYield rows take about 50 µs.
-const rowsPerYield = 256
+const (
+	// rowsPerYield rows take about 50 µs.
+	rowsPerYield = 256
+	// rowsPerCallerCheck is lower, because a query may do slow work for each row.
+	rowsPerCallerCheck = 32
+)
+
+// A Caller is an apply.Caller, which this package may not import.
+type Caller interface{ Departure() error }
 
 // giveWay must precede each read of a row. It lets commands and heartbeats run beside long queries, each of which Go would
-// otherwise preempt only after 10 ms.
+// otherwise preempt only after 10 ms. It also ends a query whose caller has left.
 func (s *tableSet) giveWay() {
 	if s.givesWay {
 		s.countRead()
@@ -187,4 +197,27 @@ func (s *tableSet) countRead() {
 	if s.rowsRead%rowsPerYield == 0 {
 		runtime.Gosched()
 	}
+	if s.rowsRead%rowsPerCallerCheck != 0 || s.caller == nil {
+		return
+	}
+	if err := s.caller.Departure(); err != nil && isInGuardTables() {
+		s.failure = err
+		panic(err)
+	}
+}
+
+// isInGuardTables is false on a goroutine that a query has started. A panic there would end the process.
+func isInGuardTables() bool {
+	guard := runtime.FuncForPC(reflect.ValueOf((*State).guardTables).Pointer()).Name()
+	var callers [64]uintptr
+	for skip, n := 0, len(callers); n == len(callers); skip += n {
+		n = runtime.Callers(skip, callers[:])
+		frames := runtime.CallersFrames(callers[:n])
+		for frame, _ := frames.Next(); frame.PC != 0; frame, _ = frames.Next() {
+			if frame.Function == guard {
+				return true
+			}
+		}
+	}
+	return false
 }
