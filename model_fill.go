@@ -27,8 +27,8 @@ type Filler[K comparable, V any] struct {
 //
 // From its beginning, commands read each row as the function returns it, and the fill skips the rows that they write. So they must
 // set the new field in new rows. Queries, watches and indexes have the stored rows. The function must be as deterministic as a
-// command, and may run several times for one row. If it fails, commands get the stored row; the fill halts there, and tries it
-// again each minute. `oarlock upgrade status` shows the progress.
+// command, and may run several times for one row. If it fails, the fill halts at that row, and tries it again each minute.
+// Commands get such a row as it is stored, and must correct it under its key. `oarlock upgrade status` shows the progress.
 //
 // Call NewFill before the model's first use. It panics if the state lacks such fields.
 func NewFill[S, C, R any, K comparable, V any](model *Model[S, C, R], field, table string, fill func(key K, row V) (V, error)) *Filler[K, V] {

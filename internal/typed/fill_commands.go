@@ -48,7 +48,6 @@ type openFill struct {
 	version uint64
 	rank    int             // the number of fills that must finish first
 	added   map[string]bool // the keys that the function has written, in base64
-	failed  map[string]bool // those of the rows that it has got unfilled
 }
 
 // awaits reports whether the fill has yet to change the row under a key, if there is one.
@@ -97,45 +96,39 @@ func (s *State) closeFills(keepsWrites bool) {
 	}
 }
 
-// readFilled returns a pointer to the row as the open fills will leave it, or nil if none awaits it. It changes nothing that is
-// stored, because replicas may read different rows for the same result.
-func (t *table) readFilled(encodedKey, data []byte) any {
-	due := slices.DeleteFunc(slices.Clone(t.fills), func(f *openFill) bool { return !f.awaits(encodedKey) })
-	if len(due) == 0 {
-		return nil
-	}
-	keyType, rowType := tableTypes(t.field.typ)
-	for {
-		key, row := reflect.New(keyType).Elem(), reflect.New(rowType).Elem()
-		t.mustRead(decodeKey(encodedKey, key))
-		t.mustRead(t.codec.decode(data, row))
-		failing := slices.IndexFunc(due, func(f *openFill) bool { return f.field.changeRow(f.version, key, row) != nil })
-		if failing < 0 {
-			return row.Addr().Interface()
-		}
-		// The command may be about to correct the row, which these fills must then still get. The row is half changed by now.
-		for _, f := range due[failing:] {
-			f.failed = with(f.failed, f.written.encode(encodedKey))
-		}
-		due = due[:failing]
-	}
-}
-
-// noteWritten follows a Put under t.key.
-func (t *table) noteWritten() {
+// fillAhead passes a stored row, which may be nil, through the open fills that await its key, until one fails. It returns those
+// that have not failed, and the row after them. It stores nothing, because replicas may read different rows for the same result.
+func (t *table) fillAhead(encodedKey, data []byte) (passed []*openFill, filled []byte) {
 	for _, f := range t.fills {
-		if f.awaits(t.key) && !f.failed[string(f.written.encode(t.key))] {
-			f.added = with(f.added, f.written.encode(t.key))
+		if !f.awaits(encodedKey) {
+			continue
 		}
+		if data != nil {
+			keyType, rowType := tableTypes(t.field.typ)
+			key, row := reflect.New(keyType).Elem(), reflect.New(rowType).Elem()
+			t.mustRead(decodeKey(encodedKey, key))
+			t.mustRead(t.codec.decode(data, row))
+			if f.field.changeRow(f.version, key, row) != nil {
+				break
+			}
+			// The row must share no memory with the function, and must equal what a batch would store.
+			encoded, err := t.codec.encode(row)
+			if err != nil {
+				break
+			}
+			data = bytes.Clone(encoded)
+		}
+		passed = append(passed, f)
 	}
+	return passed, data
 }
 
-func with(set map[string]bool, key []byte) map[string]bool {
-	if set == nil {
-		set = make(map[string]bool)
+// skip makes the fill leave out the row under a key.
+func (f *openFill) skip(key []byte) {
+	if f.added == nil {
+		f.added = make(map[string]bool)
 	}
-	set[string(key)] = true
-	return set
+	f.added[string(f.written.encode(key))] = true
 }
 
 // storedText returns the string under which a Fill is stored. A decoder gets only fills without written keys, and can set theirs.

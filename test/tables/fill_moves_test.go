@@ -53,8 +53,9 @@ func executeOrder(money *oarlock.Table[int, int], o bankOrder) (read int, err er
 	case o.Kind == orderCopy && found:
 		money.Put(o.To, read)
 	case o.Kind == orderAdd && found:
-		money.Put(o.From, read+1)
+		money.Put(o.From, read+2)
 		read, _ = money.Get(o.From)
+		money.Put(o.From, read)
 	case o.Kind == orderTouchAll:
 		for key, value := range maps.Collect(money.All()) {
 			if key%7 == o.To%7 {
@@ -177,7 +178,36 @@ func TestCommandsDuringAFillActAsIfItWereDone(t *testing.T) {
 func TestCommandCanCorrectARowThatTheFillRefuses(t *testing.T) {
 	b := startBankReplica(t, 4, 1, map[int]int{1: 2, 2: -1})
 	b.execute(bankOrder{Kind: orderAdd, From: 2}, 0)
-	require.Equal(t, map[int]int{1: 207, 2: 7}, b.finish())
+	require.Equal(t, map[int]int{1: 207, 2: 107}, b.finish())
+}
+
+func TestCommandCannotChangeTheMemoryOfAFillsFunction(t *testing.T) {
+	type before struct{ Tags oarlock.Table[int, []int] }
+	type after struct {
+		Tags oarlock.Table[int, []int]
+		Fill oarlock.Fill
+	}
+	first := oarlock.NewModel(&before{}, func(s *before, _ oarlock.Entry, key int) (bool, error) {
+		s.Tags.Put(key, nil)
+		return true, nil
+	})
+	second := oarlock.NewModel(&after{}, func(s *after, _ oarlock.Entry, key int) (bool, error) {
+		tags, _ := s.Tags.Get(key)
+		tags[0]++
+		return true, nil
+	})
+	defaults := []int{1}
+	oarlock.NewFill(second, "Fill", "Tags", func(int, []int) ([]int, error) { return defaults, nil }).BatchRows(1)
+	old, m := first.New().(modelMachine), second.New().(modelMachine)
+	require.NoError(t, old.SetSchema(statemachine.Schema{Items: old.Schema(), Level: 4}))
+	for key := range 2 {
+		old.Apply(oarlock.Entry{Command: first.Encode(key)})
+	}
+	require.NoError(t, stageOf(t, old).restoreAt(4, m))
+	require.NoError(t, m.ChangeSchema(m.Schema()))
+	m.Apply(oarlock.Entry{Command: second.Encode(1)})
+	require.Nil(t, m.(interface{ TakePanic() error }).TakePanic(), "the command has got an unfilled row")
+	require.Equal(t, []int{1}, defaults)
 }
 
 func TestFillThatHasBegunAtLevel3KeepsItsRules(t *testing.T) {
