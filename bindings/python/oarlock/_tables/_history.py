@@ -22,6 +22,8 @@ RENEWAL_SHARE = 8  # All readers are woken after this part of a history's reach.
 SKIPPED_MAX = 64  # So many changes of other ranges also earn a new position. Otherwise each run would scan them again.
 TOPIC_KEY_BYTES_MAX = 63
 
+_new_tuple = tuple.__new__
+
 
 class Change(NamedTuple):
     """What one entry has done to one row, or a row of a listing. A missing record is empty."""
@@ -110,7 +112,7 @@ class History:
     def __init__(self, name: str, records: Records, floor: int, budget: Budget) -> None:
         self.applied = floor  # The last entry that the server has executed.
         self.size = 0
-        self.writes: dict[bytes, bytes] = {}  # The first record of each key that the running command has written.
+        self.writes: dict[bytes, tuple[bytes, bytes]] = {}  # The first and the last record of each key that the running command has written.
         self.is_cleared = False  # The running command has deleted all rows.
         self._records, self._budget, self._sum = records, budget, records.sum
         self._changes: list[Change] = []  # They are sorted.
@@ -130,21 +132,27 @@ class History:
             return
         # A subclass of Replica may execute several commands for one entry.
         if self.is_cleared or index <= self._last_write:
-            self._changes, self.size, self._floor = [], 0, max(index, self._floor)
+            self._changes, self.size, self.is_cleared = [], 0, False
+            self._floor = self._last_write = max(index, self._last_write)
             changed(self._topic)
         else:
-            written = (Change(index, key, old, self._records.get(key), self._sum) for key, old in sorted(self.writes.items()))
-            self._add([change for change in written if change.old != change.new])
-        self._sum, self._last_write = self._records.sum, max(index, self._last_write)
-        self.forget_writes()
+            self._add_writes(index)
+            self._last_write = index
+        self._sum = self._records.sum
+        self.writes.clear()
 
-    def _add(self, changes: list[Change]) -> None:
-        size = sum(change.size for change in changes)
-        self._changes += changes
+    def _add_writes(self, index: int) -> None:
+        """It avoids calls, because each command of a watched table runs it."""
+        size, keys = 0, sorted(self.writes)
+        for key in keys:
+            old, new = self.writes[key]
+            if old != new:
+                self._changes.append(_new_tuple(Change, (index, key, old, new, self._sum)))
+                size += len(key) + len(old) + len(new) + CHANGE_BYTES
         self.size += size
         self._budget.add(size)
         if self._lengths:
-            changed(*(b"%b %b" % (self._topic, change.key[:length]) for change in changes for length in self._lengths))
+            changed(*(b"%b %b" % (self._topic, key[:length]) for key in keys for length in self._lengths))
             self._since_renewal += size
             if self._since_renewal > self._reach() // RENEWAL_SHARE:  # Otherwise the eviction would pass the readers of quiet ranges.
                 self._since_renewal = 0
