@@ -97,8 +97,8 @@ func (c *modelCore) declareWatch(table string, key, row reflect.Type) (path stri
 // shard. The first batch includes every write that was acknowledged before the call. While nothing changes, an empty batch
 // with a newer position comes about every 5 seconds.
 //
-// Follow continues through elections and restarts, and lists the rows again if it must; see Changes.Reset. It ends with an
-// error if ctx is done, or if Query.Ask would fail. A slow loop delays no command.
+// Follow waits through elections and outages, and lists the rows again if it must; see Changes.Reset. It ends with an
+// error if ctx is done, or if a server refuses the query. A slow loop delays no command.
 func (w *Watch[Q, K, V]) Follow(ctx context.Context, from interface {
 	Query(ctx context.Context, query []byte, consistency ...Consistency) ([]byte, error)
 }, of Q, o WatchOptions,

@@ -52,15 +52,33 @@ var repeatName = runtime.FuncForPC(reflect.ValueOf(Repeat).Pointer()).Name()
 func (e *panicError) Error() string {
 	text := strings.ReplaceAll(fmt.Sprintf("%v: %v", errPanic, e.value), "\n", "; ")
 	if len(e.frames) > 0 {
-		text += ", in " + formatFrame(e.frames[0])
+		text += ", in " + formatFrame(e.place())
 	}
 	return text
+}
+
+// module is the import path of oarlock's root package.
+var module = strings.TrimSuffix(reflect.TypeFor[panicError]().PkgPath(), "/internal/panics")
+
+// place returns the innermost frame. If the application has called a table wrongly, it returns that call instead.
+func (e *panicError) place() runtime.Frame {
+	for _, f := range e.frames {
+		isModel := strings.HasPrefix(f.Function, module+".") || strings.HasPrefix(f.Function, module+"/internal/typed.")
+		switch {
+		case isModel:
+		case strings.HasPrefix(f.Function, module+"/internal/"):
+			return e.frames[0]
+		default:
+			return f
+		}
+	}
+	return e.frames[0]
 }
 
 // Place returns the function and the line of a recovered panic, or "" if err has none.
 func Place(err error) string {
 	if e, ok := errors.AsType[*panicError](err); ok && len(e.frames) > 0 {
-		return formatFrame(e.frames[0])
+		return formatFrame(e.place())
 	}
 	return ""
 }

@@ -56,9 +56,9 @@ func keyShape(t reflect.Type) string {
 func (s *Selection) source() cursorSource {
 	t, x := s.table, s.indexer
 	if x == nil {
-		return cursorSource{List: hashOfParts(t.field.name, s.span.Backward)}
+		return cursorSource{List: hashOfParts(t.field.name, s.prefix, s.span.Backward)}
 	}
-	source := cursorSource{List: hashOfParts(t.field.name, s.span.Backward, x.keyShape)}
+	source := cursorSource{List: hashOfParts(t.field.name, s.prefix, s.span.Backward, x.keyShape)}
 	if t.set.writable {
 		return source
 	}
@@ -122,7 +122,7 @@ func (s *Selection) readCursor(cursor string, entry reflect.Value) (position, er
 func (s *Selection) isForeign(source cursorSource, keys []byte, inTable reflect.Value) bool {
 	t, x, own := s.table, s.indexer, s.source()
 	switch {
-	case source.List != own.List, !bytes.HasPrefix(keys, s.prefix):
+	case source.List != own.List:
 		return true
 	case t.set.writable: // The result must not depend on the build or on the declared indexes.
 		return t.set.cursorsNameNoList()

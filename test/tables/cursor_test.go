@@ -158,8 +158,12 @@ func TestPageRefusesACursorOfAnotherPrefixButNotOfOtherEnds(t *testing.T) {
 		table.Put("a2", sale{})
 		first, err := table.Page(table.StartsWith("a", 1), "", 1)
 		require.NoError(t, err)
-		_, err = table.Page(table.StartsWith("b", 1), first.Next, 1)
-		require.ErrorContains(t, err, foreignCursor)
+		for _, other := range []string{"b", "", "a2"} {
+			_, err = table.Page(table.StartsWith(other, 1), first.Next, 1)
+			require.ErrorContains(t, err, foreignCursor)
+		}
+		first, err = table.Page(table.Below("b"), "", 1)
+		require.NoError(t, err)
 		page, err := table.Page(table.AtLeast("c"), first.Next, 1)
 		require.NoError(t, err)
 		require.Equal(t, []string{"c"}, page.Keys)
@@ -174,7 +178,7 @@ func TestCursorsKeepTheirFormatsAndPassTheRise(t *testing.T) {
 	before, after, list := newTills(t, 3, 0)[0], newTills(t, 4, 0)[0], saleList{}
 	old, marked := list.cursor(t, before.read, 1), list.cursor(t, after.write, 1)
 	require.Equal(t, "C4AAAAAAAAABZAAB", old)
-	require.Equal(t, "____f634nDEAAAAAAAAAAIAAAAAAAAABZAAB", marked)
+	require.Equal(t, "____f-xcXQQAAAAAAAAAAIAAAAAAAAABZAAB", marked)
 	for _, use := range []func(func(saleLists)) error{before.read, after.read, after.write} {
 		for _, cursor := range []string{old, marked} {
 			page, err := list.page(t, use, cursor, 1)

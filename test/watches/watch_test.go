@@ -371,6 +371,20 @@ func TestTableWithoutAWatchIsRecordedUntilAMinuteAfterItsLastPoll(t *testing.T) 
 	})
 }
 
+func TestWrongRangeOfAWatchNamesTheApplicationsLine(t *testing.T) {
+	type state struct{ Rows oarlock.Table[string, int] }
+	model := oarlock.ModelOf(&state{})
+	wrong := oarlock.NewWatch(model, "rows", "Rows", func(s *state, fields int) oarlock.Range[string, int] { return s.Rows.StartsWith("", fields) })
+	bubble.Test(t, func(t *testing.T) {
+		c := servertest.Start(t, servertest.Options{Servers: 1, Machine: func(raft.ServerID) statemachine.StateMachine { return model.New() }})
+		for range 2 {
+			for _, err := range wrong.Follow(t.Context(), c.Client(), 3, oarlock.WatchOptions{}) {
+				require.ErrorContains(t, err, "watch_test.go:")
+			}
+		}
+	})
+}
+
 func TestMisuseOfAWatchIsExplained(t *testing.T) {
 	type state struct {
 		Rows, Others oarlock.Table[int, int]
