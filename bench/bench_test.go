@@ -39,6 +39,8 @@ func TestEveryLibraryIsMeasured(t *testing.T) {
 		"follower -rows write2,read2 -systems follower",
 		"model -rows write256,read1 -systems model",
 		"languages -rows query256 -systems go",
+		"orders -records 200 -turn 1ms -rows get10000,find10000,read-list10000,read-find10000,remote-list10000,remote-update10000",
+		"watches -systems oarlock -rows prefix -turn 10ms",
 		"groups -systems oarlock,dragonboat",
 		"pauses -systems map,disk -records 10",
 		"records -records 100",
@@ -335,7 +337,7 @@ func TestCostsAreShownOnlyIfAllServersAreCounted(t *testing.T) {
 	}
 }
 
-func TestWholeRunStaysWithinFortyFiveMinutes(t *testing.T) {
+func TestWholeRunStaysWithinFiftyMinutes(t *testing.T) {
 	const start = 2 * time.Second // of one system, with its election
 	// These tables take no turns. Their durations on two cores are rounded up.
 	once := map[string]time.Duration{
@@ -362,7 +364,7 @@ func TestWholeRunStaysWithinFortyFiveMinutes(t *testing.T) {
 		sum += took
 	}
 	t.Log("the budget is", sum)
-	if sum > 45*time.Minute {
+	if sum > 50*time.Minute {
 		t.Error("shorten a table, or remove a row")
 	}
 }

@@ -28,7 +28,7 @@ func measureIdleShards(t *trial, from *checkout) ([][]string, error) {
 		}
 		m.settle(n.servers, length/2, 6*length)
 		before := m.cpu(n.servers)
-		if err := t.profile(length, func() error { time.Sleep(length); return nil }); err != nil {
+		if err := t.profile(length, "", func() error { time.Sleep(length); return nil }); err != nil {
 			return nil, err
 		}
 		now, each := m.usage(n.servers), ""

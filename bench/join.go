@@ -157,7 +157,7 @@ func (j *join) addMember(id oarlock.ServerID, title string, writers int) (took f
 		return errors.Join(err, <-written)
 	}
 	if err = j.retry(func() error { return failed(j.client.ServerStatus(j.ctx, m.Address)) }); err == nil {
-		err = j.profile(cmp.Or(j.time, usualPace.time), func() (err error) {
+		err = j.profile(cmp.Or(j.time, usualPace.time), "", func() (err error) {
 			took, cells, err = j.step(title, add)
 			return err
 		})

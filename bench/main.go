@@ -239,6 +239,9 @@ func (b *bench) runTable(t table) (string, error) {
 	if !b.write {
 		return markdown, err
 	}
+	if t.subject != "" {
+		markdown += "\n" + strings.TrimSpace(summarize(t.subject, t.ratios[0], results)) + "\n"
+	}
 	page := b.page()
 	if t.page != "" {
 		page = filepath.Join(b.own.root, t.page)
@@ -277,16 +280,19 @@ const machineSection = "machine"
 
 func (b *bench) page() string { return filepath.Join(b.own.root, "docs/reference/performance.md") }
 
-// measureRows returns the results of the rows that did not fail.
+// measureRows returns the results of the rows that did not fail. Neighbors with one load share their systems.
 func (b *bench) measureRows(t table) (results []result, failures error) {
-	for _, r := range t.rows {
-		failures = errors.Join(failures, b.inTrial(t.name+"-"+r.name, func(in *trial) error {
-			measured, err := in.measure(t, r)
-			if err == nil {
-				results = append(results, measured)
-			}
+	for left := t.rows; len(left) > 0; {
+		sharing := 1
+		for sharing < len(left) && left[sharing].load == left[0].load {
+			sharing++
+		}
+		failures = errors.Join(failures, b.inTrial(t.name+"-"+left[0].name, func(in *trial) error {
+			measured, err := in.measure(t, left[:sharing])
+			results = append(results, measured...)
 			return err
 		}))
+		left = left[sharing:]
 	}
 	return results, failures
 }

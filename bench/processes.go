@@ -103,9 +103,9 @@ func (p *process) failure(err error) error {
 }
 
 // requestTurn kills a worker that does not answer in time.
-func (p *process) requestTurn(at pace) (done turn, err error) {
-	defer time.AfterFunc(answerTimeout+at.turn, p.kill).Stop()
-	if _, err = fmt.Fprintln(p.input, at.lead.Seconds(), at.turn.Seconds()); err == nil {
+func (p *process) requestTurn(at pace, call string) (done turn, err error) {
+	defer time.AfterFunc(5*answerTimeout+at.turn, p.kill).Stop() // The first turn waits until a table is filled.
+	if _, err = fmt.Fprintln(p.input, strings.TrimSpace(fmt.Sprint(at.lead.Seconds(), at.turn.Seconds(), " ", call))); err == nil {
 		err = p.output.Decode(&done)
 	}
 	if err != nil {

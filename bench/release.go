@@ -42,7 +42,10 @@ func (b *bench) prepareRelease(root string) error {
 	if err := os.RemoveAll(workers); err != nil {
 		return err
 	}
-	return os.CopyFS(workers, os.DirFS(filepath.Join(b.own.root, "bench")))
+	if err := os.CopyFS(workers, os.DirFS(filepath.Join(b.own.root, "bench"))); err != nil {
+		return err
+	}
+	return os.Remove(filepath.Join(workers, "watches_unreleased.go")) // It uses what the release lacks.
 }
 
 // installRelease extracts the release from the repository's history, and builds its C library.

@@ -161,8 +161,24 @@ func (t table) cells(results []result) [][]string {
 			row = append(row, r.ratioCell(q))
 		}
 		rows = append(rows, append(row, fmt.Sprint(len(r.turns[t.systems[0].name]))))
+		if r.peakBytes != nil {
+			rows = append(rows, t.memoryCells(r, shown))
+		}
 	}
 	return rows
+}
+
+const memoryTitle = "peak memory of a follower"
+
+func (t table) memoryCells(r result, shown []system) []string {
+	row := []string{memoryTitle}
+	for _, s := range shown {
+		row = append(row, formatMiB(r.peakBytes[s.name]))
+	}
+	for _, q := range t.ratios {
+		row = append(row, fmt.Sprintf("%.2f", r.compareMemory(q)))
+	}
+	return append(row, "")
 }
 
 // cell returns the figure of one system in one row.
@@ -201,13 +217,6 @@ func costCells(title string, clusters []*cluster) [][]string {
 		})
 	}
 	return rows
-}
-
-// summary returns a function that sums up a table in the README.
-func summary(subject string) func(root string, t table, results []result) error {
-	return func(root string, t table, results []result) error {
-		return rewriteSection(filepath.Join(root, "README.md"), t.name, summarize(subject, t.ratios[0], results))
-	}
 }
 
 // summarize returns the range of a ratio, and every row that oarlock does not win. A row is won only if its whole

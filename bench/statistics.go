@@ -76,6 +76,11 @@ func (r result) compare(q ratio) (worst estimate) {
 	return worst
 }
 
+// compareMemory requires peakBytes.
+func (r result) compareMemory(q ratio) float64 {
+	return float64(r.peakBytes[q.of]) / float64(r.peakBytes[q.to[0]])
+}
+
 // series holds the figure of each round for one system, or for two builds.
 type series [][]float64
 

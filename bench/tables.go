@@ -17,6 +17,9 @@ type table struct {
 	pace       pace // zero selects usualPace
 	showsCPU   bool // a cell also has the CPU time of a call
 
+	showsMemory bool   // a line with a follower's memory ends the rows of each load
+	subject     string // if it is set, a sentence sums up the first ratio, and names the rows that are not won
+
 	readme func(root string, t table, results []result) error // writes its part of the README, if it has one
 
 	page string // the page that has this table instead, always with its own line on the machine
@@ -29,6 +32,7 @@ type table struct {
 
 type row struct {
 	name, title string
+	call        string // one of several that the systems can make
 	load
 	time time.Duration // replaces the time of the table's pace
 }
@@ -47,6 +51,8 @@ type load struct {
 	Argument       string // of a Python command: "dataclass" or "pydantic"; empty selects an integer
 	Busy           bool   // another thread of the calling Python process computes
 	Groups         int    // a library runs this many groups; 0 selects its only one
+	Rows           int    // of the table of orders
+	Watched        string // what each watcher follows: "all" or "prefix"
 }
 
 type system struct {
@@ -127,6 +133,8 @@ var (
 )
 
 var tables = []table{
+	ordersTable,
+	watchesTable,
 	{
 		name: "servers", unit: "calls a second", readme: writeHeadline,
 		rows: []row{
@@ -140,13 +148,13 @@ var tables = []table{
 		ratios: []ratio{{title: "÷ etcd", of: "oarlock", to: []string{"etcd"}}},
 	},
 	{
-		name: "writes", unit: "writes a second", readme: summary("Writes in Go, against the best of etcd's raft, hashicorp/raft and dragonboat"),
+		name: "writes", unit: "writes a second", subject: "Writes in Go, against the best of etcd's raft, hashicorp/raft and dragonboat",
 		rows:    []row{writes(128, 1).lasting(8 * time.Second), writes(128, 2), writes(128, 16), writes(128, 256), writes(16384, 256)},
 		systems: []system{oarlockLibrary, baseline, etcdRaft, hashicorp, dragonboat},
 		ratios:  []ratio{toBestPeer, toBaseline},
 	},
 	{
-		name: "reads", unit: "reads a second", readme: summary("Reads in Go, against the better of etcd's raft and dragonboat"),
+		name: "reads", unit: "reads a second", subject: "Reads in Go, against the better of etcd's raft and dragonboat",
 		rows:    []row{reads(1).lasting(7 * time.Second), reads(2), reads(16), reads(256).lasting(7 * time.Second)},
 		systems: []system{oarlockLibrary, baseline, etcdRaft, dragonboat},
 		ratios:  []ratio{toBestPeer, toBaseline},
@@ -188,7 +196,7 @@ var tables = []table{
 		ratios:  []ratio{{title: "÷ `pebblestate`", of: "c", to: []string{"go"}}},
 	},
 	{
-		name: "replicated", unit: "calls a second", readme: summary("Commands in Python, against PySyncObj, which does not sync its writes"),
+		name: "replicated", unit: "calls a second", subject: "Commands in Python, against PySyncObj, which does not sync its writes",
 		rows: []row{
 			oneThread,
 			newRow("wait64", "commands, 64 threads", load{Clients: 64, Bytes: 8}),

@@ -48,7 +48,18 @@ func (j job) open() (target, error) {
 		return j.renameDevices()
 	case "fleet":
 		return j.callStore(j.connectFleet)
+	case "orders":
+		return j.openOrders()
+	case "hashicorp-orders":
+		return j.openHashicorpOrders()
+	case "watches":
+		if openWatches != nil {
+			return openWatches(j)
+		}
 	case "etcd":
+		if j.Watched != "" {
+			return j.openEtcdWatches()
+		}
 		return j.callStore(j.connectEtcd)
 	}
 	return target{}, fmt.Errorf("unknown kind of worker %q", j.Kind)
@@ -94,22 +105,31 @@ func (all ownNodes) costs() (sum work) {
 	return sum
 }
 
-// openNodes opens nodes as the README does, and calls the first.
-func (j job) openNodes(machine func() oarlock.StateMachine) (t target, err error) {
-	all := make(ownNodes, len(j.IDs))
+// startNodes opens nodes as the README does. The target has no calls yet.
+func (j job) startNodes(machine func() oarlock.StateMachine) (all ownNodes, t target, err error) {
+	all = make(ownNodes, len(j.IDs))
 	for i, id := range j.IDs {
 		if all[i], err = oarlock.Open(j.Path, id, machine()); err != nil {
-			return t, err
+			return nil, t, err
 		}
 	}
-	n, ctx := all[0], context.Background()
 	leader := j.IDs[0]
 	if j.AtFollower {
 		leader++
 	}
-	t.prepare = func() error { return awaitLeader(n, leader) }
-	t.retries = func() uint64 { return n.Status().Term } // A node retries by itself, so elections are counted instead.
+	t.prepare = func() error { return awaitLeader(all[0], leader) }
+	t.retries = func() uint64 { return all[0].Status().Term } // A node retries by itself, so elections are counted instead.
 	t.close, t.costs = all.close, all.costs
+	return all, t, nil
+}
+
+// openNodes calls the first of the nodes.
+func (j job) openNodes(machine func() oarlock.StateMachine) (target, error) {
+	all, t, err := j.startNodes(machine)
+	if err != nil {
+		return t, err
+	}
+	n, ctx := all[0], context.Background()
 	var read func(context.Context, int) error
 	switch j.Kind {
 	case "node":
@@ -223,6 +243,7 @@ type store struct {
 	close func() error
 	// findLeader runs before each turn. It is nil if the client follows the leader by itself.
 	findLeader func() error
+	watch      watcher // only of etcd
 }
 
 func storeKey(n int) string { return fmt.Sprintf("%08d", n) }
@@ -295,7 +316,7 @@ func (j job) connectOarlock() (store, error) {
 		value, _, err := kv.DecodeGet(answer)
 		return value, cmp.Or(queryErr, err)
 	}
-	return store{put, get, c.Close, nil}, nil
+	return store{put: put, get: get, close: c.Close}, nil
 }
 
 // connectEtcd connects only to the leader, as etcd's own benchmarks do. At a steady rate, servers fail, so it connects to all.
@@ -335,5 +356,5 @@ func (j job) connectEtcd() (store, error) {
 		}
 		return answer.Kvs[0].Value, nil
 	}
-	return store{put, get, c.Close, findLeader}, nil
+	return store{put, get, c.Close, findLeader, watchEtcd(c)}, nil
 }

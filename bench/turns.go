@@ -14,6 +14,8 @@ type pace struct {
 	lead time.Duration // the clients run this long before the measurement begins
 	turn time.Duration // the measured part
 	time time.Duration // a row lasts this long for each of its systems
+
+	roundsMin int // with the default time, a row lasts until it has these
 }
 
 func (p pace) warmUp() time.Duration { return min(p.time/5, 2*time.Second) }
@@ -29,6 +31,7 @@ type cluster struct {
 	worker  *process  // makes the calls
 	servers processes // its other processes, if any
 	members processes // those of servers that are workers too, and so report whether their member has failed
+	call    string    // of the current row
 	polls   bool      // it is busy even without calls, so it is suspended between its turns
 
 	account
@@ -50,37 +53,67 @@ func (c *cluster) processes() processes { return append(processes{c.worker}, c.s
 type result struct {
 	name, title string
 	turns       map[string][]turn
+	peakBytes   map[string]int64 // of a follower, in the last of the rows that share their systems
 }
 
-// measure starts the systems of a table, and lets them take turns with the load of one row.
-func (t *trial) measure(of table, r row) (result, error) {
-	p := cmp.Or(of.pace, usualPace)
-	p.turn, p.time = cmp.Or(t.turn, p.turn), cmp.Or(t.time, r.time, p.time)
-	out := result{name: r.name, title: r.title, turns: map[string][]turn{}}
+// measure starts the systems of a table, and lets them take turns in each of some rows, which have one load.
+func (t *trial) measure(of table, rows []row) (results []result, err error) {
 	var clusters []*cluster
-	for _, s := range of.systems {
-		c := &cluster{system: s}
-		err := s.start(site{t, cmp.Or(s.from, t.own), s.name}, c, r.load)
-		if err == nil { // This turn is the warm-up.
-			err = t.takeTurn(c, pace{lead: p.lead, turn: p.warmUp()})
+	for _, r := range rows {
+		p := cmp.Or(of.pace, usualPace)
+		p.turn, p.time = cmp.Or(t.turn, p.turn), cmp.Or(t.time, r.time, p.time)
+		for i, s := range of.systems {
+			if i == len(clusters) {
+				clusters = append(clusters, &cluster{system: s})
+				err = s.start(site{t, cmp.Or(s.from, t.own), s.name}, clusters[i], r.load)
+			}
+			if err == nil {
+				err = t.warmUp(clusters[i], r.call, p)
+			}
+			if err != nil {
+				return nil, fmt.Errorf("%s: %w", s.name, err)
+			}
 		}
+		measured, err := t.measureRow(clusters, r, p)
 		if err != nil {
-			return out, fmt.Errorf("%s: %w", s.name, err)
+			return nil, err
 		}
-		c.account, clusters = account{}, append(clusters, c)
+		results = append(results, measured)
 	}
+	var m meter
+	if of.showsMemory {
+		peaks := map[string]int64{}
+		for _, c := range clusters {
+			peaks[c.system.name] = m.usage(c.servers[:1]).peakBytes
+		}
+		results[len(results)-1].peakBytes = peaks
+	}
+	for _, c := range clusters {
+		if err := errors.Join(m.err, c.signalIfPolling(syscall.SIGCONT), c.worker.finish()); err != nil {
+			return nil, err
+		}
+		if err := inParallel(len(c.members), func(i int) error { return c.members[i].finish() }); err != nil {
+			return nil, err
+		}
+	}
+	return results, nil
+}
+
+func (t *trial) warmUp(c *cluster, call string, p pace) error {
+	c.call = call
+	err := t.takeTurn(c, pace{lead: p.lead, turn: p.warmUp()})
+	c.account = account{}
+	return err
+}
+
+func (t *trial) measureRow(clusters []*cluster, r row, p pace) (result, error) {
+	out := result{name: r.name, title: r.title, turns: map[string][]turn{}}
 	length := p.time * time.Duration(len(clusters))
 	rounds := func() error { return t.takeRounds(clusters, p, length) }
-	if err := t.profile(length, func() error { return t.countServerWork(clusters, rounds) }); err != nil {
+	if err := t.profile(length, r.call, func() error { return t.countServerWork(clusters, rounds) }); err != nil {
 		return out, err
 	}
 	for _, c := range clusters {
-		if err := errors.Join(c.signalIfPolling(syscall.SIGCONT), c.worker.finish()); err != nil {
-			return out, err
-		}
-		if err := inParallel(len(c.members), func(i int) error { return c.members[i].finish() }); err != nil {
-			return out, err
-		}
 		out.turns[c.system.name] = c.turns
 	}
 	fmt.Println(textTable(costCells(out.title, clusters)))
@@ -88,8 +121,11 @@ func (t *trial) measure(of table, r row) (result, error) {
 }
 
 func (t *trial) takeRounds(clusters []*cluster, p pace, length time.Duration) error {
-	began := time.Now()
-	for round := 0; round == 0 || time.Since(began) < length; round++ {
+	began, rounds := time.Now(), 1
+	if t.time == 0 {
+		rounds = max(p.roundsMin, 1)
+	}
+	for round := 0; round < rounds || time.Since(began) < length; round++ {
 		for _, c := range inOrder(clusters, round) {
 			if err := t.takeTurn(c, p); err != nil {
 				return fmt.Errorf("%s: %w", c.system.name, err)
@@ -118,7 +154,7 @@ func (t *trial) takeTurn(c *cluster, p pace) error {
 	if err := c.signalIfPolling(syscall.SIGCONT); err != nil {
 		return err
 	}
-	done, err := c.worker.requestTurn(p)
+	done, err := c.worker.requestTurn(p, c.call)
 	if err = cmp.Or(err, c.signalIfPolling(syscall.SIGSTOP)); err != nil {
 		return err
 	}

@@ -171,7 +171,7 @@ func (t *trial) countServerWork(clusters []*cluster, rounds func() error) error 
 }
 
 // profile runs work. With -profile, it records the given length of CPU time from each process that serves profiles.
-func (t *trial) profile(length time.Duration, work func() error) error {
+func (t *trial) profile(length time.Duration, call string, work func() error) error {
 	if t.profiles == "" {
 		return work()
 	}
@@ -188,7 +188,7 @@ func (t *trial) profile(length time.Duration, work func() error) error {
 			if err != nil {
 				return err
 			}
-			return os.WriteFile(filepath.Join(t.profiles, t.name+"-"+p.name+suffix), body, 0o644)
+			return os.WriteFile(filepath.Join(t.profiles, strings.Join(strings.Fields(t.name+" "+call+" "+p.name), "-")+suffix), body, 0o644)
 		})
 	}
 	saved := make(chan error, 1)

@@ -12,6 +12,7 @@ import (
 	_ "net/http/pprof" // The parent fetches profiles from a worker as it does from `oarlock node`.
 	"os"
 	"runtime"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -20,8 +21,8 @@ import (
 )
 
 // workerCommand is the subcommand that makes the calls to one system. A worker reads lines of the form "LEAD TURN",
-// in seconds, and answers each with a turn in JSON. At the end of its input, it closes the system. The programs in
-// bindings/ follow the same protocol.
+// in seconds, followed by the row's call if it has one. It answers each with a turn in JSON. At the end of its input, it
+// closes the system. The programs in bindings/ follow the same protocol.
 const workerCommand = "worker"
 
 // job is the argument of a worker.
@@ -59,7 +60,8 @@ type turn struct {
 type target struct {
 	call    func(client int, command []byte) error
 	submit  func(command []byte, done completion)
-	prepare func() error // runs before each turn
+	choose  func(call string) // selects what call does
+	prepare func() error      // runs before each turn
 	retries func() uint64
 	costs   func() work // of the servers in this process, without allocations
 	close   func() error
@@ -132,6 +134,9 @@ func (t target) serveCosts(w http.ResponseWriter, _ *http.Request) {
 
 func (t target) answer(request string, commands [][]byte) (done turn, err error) {
 	var lead, length float64
+	if words := strings.Fields(request); len(words) > 2 {
+		t.choose(words[2])
+	}
 	if _, err = fmt.Sscan(request, &lead, &length); err == nil && t.prepare != nil {
 		err = t.prepare()
 	}

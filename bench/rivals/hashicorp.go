@@ -8,26 +8,46 @@ import (
 	"os"
 	"path/filepath"
 	"sync/atomic"
+	"time"
 
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 	wal "github.com/hashicorp/raft-wal"
 )
 
-// hashicorpRaft is a member of github.com/hashicorp/raft with github.com/hashicorp/raft-wal.
-type hashicorpRaft struct {
+// Hashicorp is a member of github.com/hashicorp/raft with github.com/hashicorp/raft-wal.
+type Hashicorp struct {
 	raft      *raft.Raft
 	transport *raft.NetworkTransport
 	wal       *wal.WAL
-	machine   hashicorpMachine
 	retries   atomic.Uint64
 	closed    chan struct{}
 }
 
+// hashicorpTally is the Cluster of hashicorp/raft.
+type hashicorpTally struct {
+	*Hashicorp
+	machine hashicorpMachine
+}
+
 // StartHashicorp starts one member of hashicorp/raft.
-func StartHashicorp(dir string, addresses []string, id uint64) (Cluster, error) {
-	m := &hashicorpRaft{closed: make(chan struct{})}
-	if err := m.start(MemberDir(dir, id), addresses[id-1], addresses); err != nil {
+func StartHashicorp(dir string, addresses []string, id uint64) (_ Cluster, err error) {
+	m := new(hashicorpTally)
+	m.Hashicorp, err = startHashicorp(raft.DefaultConfig(), &m.machine, dir, addresses, id)
+	return m, err
+}
+
+// StartHashicorpWith starts a member with another state machine, whose results are errors or nil. It takes snapshots as often as
+// Consul does: https://developer.hashicorp.com/consul/docs/reference/agent/configuration-file/raft
+func StartHashicorpWith(machine raft.BatchingFSM, dir string, addresses []string, id uint64) (*Hashicorp, error) {
+	config := raft.DefaultConfig()
+	config.SnapshotInterval, config.SnapshotThreshold = 30*time.Second, 16384
+	return startHashicorp(config, machine, dir, addresses, id)
+}
+
+func startHashicorp(config *raft.Config, machine raft.BatchingFSM, dir string, addresses []string, id uint64) (*Hashicorp, error) {
+	m := &Hashicorp{closed: make(chan struct{})}
+	if err := m.start(config, machine, MemberDir(dir, id), addresses[id-1], addresses); err != nil {
 		return nil, errors.Join(fmt.Errorf("member %d: %w", id, err), m.Close())
 	}
 	if id != callingMember {
@@ -41,8 +61,7 @@ func StartHashicorp(dir string, addresses []string, id uint64) (Cluster, error) 
 // MaxAppendEntries is at its maximum; without that, 2,048 clients reach a fifth of the throughput. A cache in front of
 // the log holds all commands in flight (https://pkg.go.dev/github.com/hashicorp/raft#LogCache). The log is raft-wal
 // with its defaults, which syncs once per append (https://pkg.go.dev/github.com/hashicorp/raft-wal).
-func (m *hashicorpRaft) start(dir, own string, addresses []string) (err error) {
-	config := raft.DefaultConfig()
+func (m *Hashicorp) start(config *raft.Config, machine raft.BatchingFSM, dir, own string, addresses []string) (err error) {
 	config.LocalID = raft.ServerID(own)
 	config.Logger = hclog.NewNullLogger()
 	config.BatchApplyCh = true
@@ -71,12 +90,12 @@ func (m *hashicorpRaft) start(dir, own string, addresses []string) (err error) {
 	if err := raft.BootstrapCluster(config, cached, m.wal, snapshots, m.transport, founders); err != nil {
 		return err
 	}
-	m.raft, err = raft.NewRaft(config, &m.machine, cached, m.wal, snapshots, m.transport)
+	m.raft, err = raft.NewRaft(config, machine, cached, m.wal, snapshots, m.transport)
 	return err
 }
 
 // passLeadershipTo transfers leadership whenever this member has it, because only a leader can request a transfer.
-func (m *hashicorpRaft) passLeadershipTo(address string) {
+func (m *Hashicorp) passLeadershipTo(address string) {
 	for {
 		select {
 		case <-m.raft.LeaderCh():
@@ -92,7 +111,8 @@ func (m *hashicorpRaft) passLeadershipTo(address string) {
 	}
 }
 
-func (m *hashicorpRaft) AwaitLeader() error {
+// AwaitLeader implements Cluster.
+func (m *Hashicorp) AwaitLeader() error {
 	return waitUntil("electing a leader", func() error {
 		if m.raft.State() != raft.Leader {
 			return errNotLeader
@@ -102,7 +122,7 @@ func (m *hashicorpRaft) AwaitLeader() error {
 }
 
 // asLeader waits for a call, and repeats it after each change of the leader.
-func (m *hashicorpRaft) asLeader(call func() raft.Future) error {
+func (m *Hashicorp) asLeader(call func() raft.Future) error {
 	for {
 		err := call().Error()
 		if !errors.Is(err, raft.ErrNotLeader) && !errors.Is(err, raft.ErrLeadershipLost) {
@@ -115,22 +135,35 @@ func (m *hashicorpRaft) asLeader(call func() raft.Future) error {
 	}
 }
 
-func (m *hashicorpRaft) Propose(command []byte) error {
-	return m.asLeader(func() raft.Future { return m.raft.Apply(command, 0) })
+// Propose implements Cluster.
+func (m *Hashicorp) Propose(command []byte) error {
+	var applied raft.ApplyFuture
+	err := m.asLeader(func() raft.Future {
+		applied = m.raft.Apply(command, 0)
+		return applied
+	})
+	if err == nil {
+		err, _ = applied.Response().(error)
+	}
+	return err
 }
 
-// Query confirms the leader and reads its state: https://pkg.go.dev/github.com/hashicorp/raft#Raft.VerifyLeader
-// That call takes no deadline.
-func (m *hashicorpRaft) Query(_ context.Context) error {
-	if err := m.asLeader(m.raft.VerifyLeader); err != nil {
+// VerifyLeader must precede a read: https://pkg.go.dev/github.com/hashicorp/raft#Raft.VerifyLeader
+func (m *Hashicorp) VerifyLeader() error { return m.asLeader(m.raft.VerifyLeader) }
+
+// Query ignores the deadline, because VerifyLeader takes none.
+func (m *hashicorpTally) Query(_ context.Context) error {
+	if err := m.VerifyLeader(); err != nil {
 		return err
 	}
 	return m.machine.Read()
 }
 
-func (m *hashicorpRaft) Retries() uint64 { return m.retries.Load() }
+// Retries implements Cluster.
+func (m *Hashicorp) Retries() uint64 { return m.retries.Load() }
 
-func (m *hashicorpRaft) Close() (err error) {
+// Close implements Cluster.
+func (m *Hashicorp) Close() (err error) {
 	close(m.closed)
 	if m.raft != nil {
 		err = m.raft.Shutdown().Error()
