@@ -18,16 +18,16 @@ const dropMark = "-"
 
 const renameCure = "if the field was renamed, tag it `oarlock:\"was=%[1]s\"`; if it was removed, add _ struct{} `oarlock:\"dropped=%[1]s\"`"
 
-// beginAnswerFields appends the header of a struct and its drop marks. It returns the fields that must follow.
-func (e *encoder) beginAnswerFields(n *node, fields []*field) []*field {
+// beginAnswerFields appends the header of a struct and its drop marks. It returns the fields that must follow, and their steps.
+func (e *encoder) beginAnswerFields(n *node, fields []*field, steps []step) ([]*field, []step) {
 	if n.replaced != "" { // Without the new name, an answer would only lack a field, which every caller accepts.
-		fields = n.listed
+		fields, steps = n.listed, nil
 	}
 	e.out = appendLength(e.out, len(n.dropped)+len(fields), mapCodes)
 	for _, name := range n.dropped {
 		e.out = append(appendString(e.out, dropMark+name), msgpcode.Nil)
 	}
-	return fields
+	return fields, steps
 }
 
 // isDropMark reports whether an entry of a map, as its encoded key and value, is a drop mark.
@@ -41,13 +41,21 @@ func (d *decoder) answerFields(n *node, v reflect.Value, length int64) error {
 	base := len(d.seen)
 	d.seen = append(d.seen, make([]bool, 1+len(n.stored))...)
 	var unknown []byte
-	for range length {
+	for next := 0; ; length-- {
+		first := next
+		next, length = d.runSteps(n.steps, first, v, length)
+		for i := first; i < next; i++ { // The steps of a result pass over no field.
+			d.seen[base+1+i] = true
+		}
+		if length == 0 {
+			break
+		}
 		name, err := d.bytes()
 		if err != nil {
 			return err
 		}
 		if f := n.byName[string(name)]; f != nil {
-			d.seen[base+f.position] = true
+			d.seen[base+f.position], next = true, f.position
 			err = d.value(f.node, f.allocateIn(v))
 		} else {
 			if !d.isDropped(n, name, base) {

@@ -192,3 +192,27 @@ func TestIndexesFollowAnActivationBetweenAnyTwoReleases(t *testing.T) {
 		}
 	}
 }
+
+func TestIndexFunctionThatChangesItsRowChangesNoOtherIndex(t *testing.T) {
+	type lists struct{ First, Second []string }
+	type withMap struct {
+		Lists  lists
+		Counts map[string]int
+	}
+	requireUnchanged(t, lists{[]string{"b", "a"}, []string{"c"}}, func(row lists) [][]string { return [][]string{row.First, row.Second} })
+	requireUnchanged(t, withMap{Lists: lists{Second: []string{"b", "a", "c"}}}, func(row withMap) [][]string { return [][]string{row.Lists.Second} })
+}
+
+// requireUnchanged needs a row whose lists have the letters b, a and c.
+func requireUnchanged[V any](t *testing.T, row V, listsOf func(V) [][]string) {
+	erasing := oarlock.NewIndex(func(_ int, row V) []string {
+		for _, list := range listsOf(row) {
+			clear(list)
+		}
+		return nil
+	})
+	joined := oarlock.NewIndex(func(_ int, row V) []string { return []string{strings.Join(slices.Concat(listsOf(row)...), "")} })
+	table := oarlock.Indexed(erasing, joined)
+	table.Put(1, row)
+	require.Equal(t, []int{1}, slices.Collect(joined.Find(&table, "bac")))
+}
