@@ -6,18 +6,13 @@ import (
 	"math"
 	"sync"
 	"sync/atomic"
-
-	"github.com/tidwall/btree"
 )
 
-// Memory is the Store that keeps each table in a copy-on-write B-tree.
+// Memory is the Store that keeps each table in a copy-on-write B-tree of pages.
 type Memory struct{}
 
 // NewTree implements Store.
-func (Memory) NewTree() Tree {
-	less := func(a, b entry) bool { return bytes.Compare(a.key(), b.key()) < 0 }
-	return &memoryTree{entries: btree.NewBTreeGOptions(less, btree.Options{NoLocks: true})}
-}
+func (Memory) NewTree() Tree { return &memoryTree{pages: newPageTree()} }
 
 // Err implements Store.
 func (Memory) Err() error { return nil }
@@ -25,104 +20,117 @@ func (Memory) Err() error { return nil }
 // LoadBytesMax implements Store. A tree needs as much memory as all its keys anyway, and loads one run much faster than several.
 func (Memory) LoadBytesMax() int { return math.MaxInt }
 
-// A memoryTree overwrites a row while nothing reads the tree, and so saves a search (design/tables.md#rows-in-memory).
+// A memoryTree changes its pages in place, unless a loop, a view or a moment may read them (design/tables.md#rows-in-memory).
 type memoryTree struct {
-	entries *btree.BTreeG[entry]
-	loops   int // the number of open loops over entries
-	// readers counts the open loops, views and moments, also those of earlier copies of entries, which share its rows. Another
-	// goroutine may close a view.
+	pages      pageTree
+	generation uint64      // only frozen can have a page of this generation
+	frozen     *frozenTree // what readers get of pages, or nil
+	// readers counts the open loops, views and moments, also those of earlier copies of pages. Another goroutine may end one.
 	readers atomic.Int64
-	frozen  *frozenTree // what moments read of entries, or nil
 
-	// A command usually reads a row and then writes it.
-	last entry          // the latest that was found or set, or zero
-	path btree.PathHint // to the latest key that was searched
-
-	cache entryCache
+	last place // of the latest key, unless records have moved since; a command usually reads a row and then writes it
 }
 
-func (t *memoryTree) Get(key []byte) ([]byte, bool) {
-	if t.last.has(key) {
-		return t.last.row(), true
+func (t *memoryTree) seek(key []byte) *place {
+	if !t.last.has(key) {
+		t.last = t.pages.find(key)
 	}
-	if slot := t.cache.find(key); slot != nil {
-		t.last = slot.entry()
-		return t.last.row(), true
-	}
-	e, found := t.entries.GetHint(probe(key), &t.path)
-	if found {
-		t.last = e
-		t.cache.add(e, t.entries.Len())
-	}
-	return e.row(), found
+	return &t.last
 }
 
-func (t *memoryTree) Set(key, row []byte) {
-	if t.last.has(key) && t.last.suits(row) && t.readers.Load() == 0 {
-		t.last.overwrite(row)
-		return
+func (t *memoryTree) Get(key []byte) ([]byte, bool) { return t.seek(key).row() }
+
+// prepareWrite makes the page of a place the tree's own. If each reader took a copy instead, every later write would copy pages.
+func (t *memoryTree) prepareWrite(at *place) (isRead bool) {
+	if t.readers.Load() == 0 {
+		return false
 	}
-	t.last = newEntry(key, row)
-	if _, replaced := t.unshared().SetHint(t.last, &t.path); replaced {
-		t.cache.replace(t.last)
+	if t.frozen.isRead() {
+		t.pages, t.frozen = pageTree{t.pages.Copy()}, nil
+		t.generation++
 	}
+	if at.page.generation != t.generation {
+		at.page = at.page.clone(t.generation)
+		t.pages.Set(at.slot)
+	}
+	return true
+}
+
+func (t *memoryTree) Set(key, row []byte) { t.setAt(t.seek(key), key, row) }
+
+func (t *memoryTree) setAt(at *place, key, row []byte) {
+	isRead := t.prepareWrite(at)
+	p := at.page
+	switch {
+	case at.found:
+		p.write(at.position, key, row, isRead)
+	case at.position == p.len() && p.wouldBeFull(key, row) && p == t.pages.last().page: // Rising keys leave full pages.
+		next := newPage(t.generation, len(p.data))
+		next.insert(0, key, row)
+		t.pages.Set(slotBetween(p.key(p.len()-1), key, next))
+	default:
+		p.insert(at.position, key, row)
+	}
+	if p.isFull() {
+		t.split(at.slot)
+	}
+}
+
+func (t *memoryTree) split(s slot) {
+	p, middle := s.page, s.page.middle()
+	s.page, t.last = joinParts(t.generation, part{p, 0, middle}), place{}
+	t.pages.Set(s)
+	t.pages.Set(slotBetween(p.key(middle-1), p.key(middle), joinParts(t.generation, part{p, middle, p.len()})))
 }
 
 func (t *memoryTree) Delete(key []byte) {
-	t.last = entry{}
-	t.unshared().DeleteHint(probe(key), &t.path)
-	t.cache.remove(key, t.entries.Len())
+	at := t.seek(key)
+	if !at.found {
+		return
+	}
+	t.prepareWrite(at)
+	at.page.remove(at.position)
+	if at.page.isSparse() {
+		t.joinNeighbor(at.slot)
+	}
+	t.last = place{}
 }
 
-// unshared returns entries that no loop or moment is reading. If each loop took a copy, every later write would copy nodes.
-func (t *memoryTree) unshared() *btree.BTreeG[entry] {
-	if t.loops > 0 || t.frozen.isRead() {
-		t.entries, t.loops, t.frozen = t.entries.Copy(), 0, nil
+// joinNeighbor keeps the number of pages in proportion to their records.
+func (t *memoryTree) joinNeighbor(s slot) {
+	before, after := t.pages.neighbors(s)
+	switch {
+	case before.page != nil && s.page.count == 0:
+		t.pages.Delete(s)
+	case before.page != nil && before.page.fitsWith(s.page):
+		t.join(before, s)
+	case after.page != nil && after.page.fitsWith(s.page):
+		t.join(s, after)
 	}
-	return t.entries
+}
+
+func (t *memoryTree) join(left, right slot) {
+	left.page = joinParts(t.generation, left.page.whole(), right.page.whole())
+	t.pages.Set(left)
+	t.pages.Delete(right)
 }
 
 func (t *memoryTree) Range(span Span) iter.Seq2[[]byte, []byte] {
 	return func(yield func(key, row []byte) bool) {
-		entries := t.entries
-		t.loops++
-		t.readers.Add(1)
-		defer func() {
-			t.readers.Add(-1)
-			if t.entries == entries {
-				t.loops--
-			}
-		}()
-		visitSpan(entries, span, yield)
+		frozen := t.pin()
+		defer frozen.Release()
+		frozen.pages.visit(span, yield)
 	}
 }
 
-func visitSpan(entries *btree.BTreeG[entry], span Span, yield func(key, row []byte) bool) {
-	if span.Backward {
-		descend(entries, span, yield)
-	} else {
-		entries.Ascend(probe(span.From), func(e entry) bool { return !span.endsBefore(e) && yield(e.key(), e.row()) })
-	}
-}
-
-func (s Span) endsBefore(e entry) bool { return s.To != nil && bytes.Compare(e.key(), s.To) >= 0 }
-
-func descend(entries *btree.BTreeG[entry], span Span, yield func(key, row []byte) bool) {
-	visit := func(e entry) bool {
-		if span.endsBefore(e) { // Descend includes the key at which it begins.
-			return true
-		}
-		return bytes.Compare(e.key(), span.From) >= 0 && yield(e.key(), e.row())
-	}
-	if span.To == nil {
-		entries.Reverse(visit)
-	} else {
-		entries.Descend(probe(span.To), visit)
-	}
-}
-
+// Load needs no search in the first run.
 func (t *memoryTree) Load(key, row []byte) error {
-	t.entries.Load(newEntry(key, row))
+	s := t.pages.last()
+	if count := s.page.len(); count > 0 && bytes.Compare(key, s.page.key(count-1)) > 0 {
+		t.setAt(&place{slot: s, position: count}, key, row)
+	} else {
+		t.Set(key, row)
+	}
 	return nil
 }
 
@@ -130,17 +138,17 @@ func (*memoryTree) FinishLoad() error { return nil }
 func (*memoryTree) Drop()             {}
 
 func (t *memoryTree) View() (View, error) {
-	t.readers.Add(1)
-	return memoryView{t.entries.Copy(), sync.OnceFunc(func() { t.readers.Add(-1) })}, nil
+	frozen := t.pin()
+	return memoryView{frozen.pages, sync.OnceFunc(frozen.Release)}, nil
 }
 
 type memoryView struct {
-	entries *btree.BTreeG[entry]
+	pages   pageTree
 	release func()
 }
 
 func (v memoryView) Each(visit func(key, row []byte) bool) error {
-	v.entries.Scan(func(e entry) bool { return visit(e.key(), e.row()) })
+	v.pages.visit(Span{}, visit)
 	return nil
 }
 

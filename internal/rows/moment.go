@@ -3,8 +3,6 @@ package rows
 import (
 	"iter"
 	"sync/atomic"
-
-	"github.com/tidwall/btree"
 )
 
 // A Moment keeps the trees that were frozen together readable. Its zero value has none.
@@ -26,37 +24,43 @@ func (m *Moment) Close() {
 	}
 }
 
-// Freeze copies nothing. A write copies nodes only if a moment is still open then.
+// Freeze copies nothing. A write copies pages only if the moment is still open then.
 func (t *memoryTree) Freeze(at *Moment) Tree {
+	frozen := t.pin()
+	at.Pins = append(at.Pins, frozen)
+	return frozen
+}
+
+// pin keeps the current rows readable until a Release.
+func (t *memoryTree) pin() *frozenTree {
 	if t.frozen == nil {
-		t.frozen = &frozenTree{of: t, entries: t.entries}
+		t.frozen = &frozenTree{of: t, pages: t.pages}
 	}
 	t.readers.Add(1)
-	t.frozen.moments.Add(1)
-	at.Pins = append(at.Pins, t.frozen)
+	t.frozen.pins.Add(1)
 	return t.frozen
 }
 
-// A frozenTree belongs to one copy of a tree's entries. It cannot use the tree's cache, which follows the writes.
+// A frozenTree belongs to one copy of a tree's pages.
 type frozenTree struct {
-	Tree    // nil, because only Get and Range may be called
-	of      *memoryTree
-	entries *btree.BTreeG[entry]
-	moments atomic.Int64 // the open ones
+	Tree  // nil, because only Get and Range may be called
+	of    *memoryTree
+	pages pageTree
+	pins  atomic.Int64 // the open ones
 }
 
-func (f *frozenTree) isRead() bool { return f != nil && f.moments.Load() > 0 }
+func (f *frozenTree) isRead() bool { return f != nil && f.pins.Load() > 0 }
 
 func (f *frozenTree) Release() {
-	f.moments.Add(-1)
+	f.pins.Add(-1)
 	f.of.readers.Add(-1)
 }
 
 func (f *frozenTree) Get(key []byte) ([]byte, bool) {
-	e, found := f.entries.Get(probe(key))
-	return e.row(), found
+	at := f.pages.find(key)
+	return at.row()
 }
 
 func (f *frozenTree) Range(span Span) iter.Seq2[[]byte, []byte] {
-	return func(yield func(key, row []byte) bool) { visitSpan(f.entries, span, yield) }
+	return func(yield func(key, row []byte) bool) { f.pages.visit(span, yield) }
 }

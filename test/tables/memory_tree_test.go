@@ -62,7 +62,7 @@ func (h *treeHistory) write() {
 	}
 	length := max(0, len(h.want[key])+h.r.IntN(7)-3)
 	if h.r.IntN(4) == 0 {
-		length = h.r.IntN(1 << h.r.IntN(9))
+		length = h.r.IntN(1 << h.r.IntN(11))
 	}
 	ownKey, row := []byte(key), bytes.Repeat([]byte{byte(h.r.Uint32())}, length)
 	h.want[key] = string(row)
@@ -145,7 +145,7 @@ func (h *treeHistory) overlapReaders() {
 	}
 }
 
-// The tree overwrites rows, and knows where many of them are. It grows and shrinks past the sizes at which that changes.
+// The tree changes its pages in place, and splits and joins them as it grows and shrinks.
 func TestNoReaderOfAMemoryTreeSeesALaterWrite(t *testing.T) {
 	r := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
 	for _, keyCount := range []int{10, 100, 6000} {
@@ -187,7 +187,7 @@ func TestViewsOfAMemoryTreeCanBeReadAndClosedBesideWrites(t *testing.T) {
 }
 
 func TestMemoryTreeOverwritesARowOnceItsReadersHaveEnded(t *testing.T) {
-	tree, key, row := rows.Memory{}.NewTree(), []byte("key"), make([]byte, 100)
+	tree, key, row := rows.Memory{}.NewTree(), []byte("key"), make([]byte, 1000)
 	allocations := func() float64 { return testing.AllocsPerRun(10, func() { tree.Set(key, row) }) }
 	require.Zero(t, allocations())
 	view, err := tree.View()
