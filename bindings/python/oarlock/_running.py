@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import threading
+import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, NamedTuple, Optional
@@ -31,6 +32,7 @@ class _Running(threading.local):
     host_level: Optional[int] = None  # The level of the group whose state machine this thread runs.
     is_import = False  # The state machine is being written to a new backup.
     pins_hash = False  # The state machine is being checked, and tests pin Report.final.
+    manual_time: Optional[int] = None  # The nanoseconds of a test's ManualClock. It sets them in the class, for all threads.
 
     def end_method(self) -> None:
         """Raises ``mismatch`` even if the method has caught it, because other replicas have executed that call."""
@@ -38,6 +40,10 @@ class _Running(threading.local):
         if (error := self.mismatch) is not None:
             self.mismatch = None
             raise error
+
+    def time_outside(self) -> float:
+        """Returns what takes the place of cluster time outside a replica."""
+        return time.monotonic() if self.manual_time is None else self.manual_time / 1e9
 
     @property
     def rules(self) -> LevelRules:

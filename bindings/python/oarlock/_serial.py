@@ -24,7 +24,7 @@ class Serial:
     """Counts the ids of that command."""
 
     def next(self) -> tuple[int, int]:
-        """Returns a new id. Call it only in a command or a migration."""
+        """Returns a new id. Call it only in a command, a timer or a migration."""
         index = log_index()
         self.index, self.n = index, self.n + 1 if index == self.index else 0
         return self.index, self.n

@@ -484,7 +484,7 @@ class Worker(threading.Thread):
 
     def _expire(self, work: _abi.Work) -> bytes:
         self._host.entries = [(work.index, 0, work.time, b"")]
-        self._machines[work.group].expire(work.index, work.time)
+        self._machine_at(work).expire(work.index, work.time)
         return b""
 
     def _load(self, work: _abi.Work) -> bytes:

@@ -9,6 +9,7 @@ from typing import Optional, TypeVar
 from ._classes._replicated import get_model
 from ._ffi import _abi_testing
 from ._machine import StateMachine
+from ._manual_clock import ManualClock
 from ._replica import Replica
 from ._report import CheckFailed, Command, Finding, Report
 from ._testing._checks import Examples, Reopen, run_checks
@@ -16,7 +17,7 @@ from ._testing._cluster import Cluster
 from ._testing._simulated_calls import CheckedReplica, call_generator, describe_calls
 from ._warnings import show_warning
 
-__all__ = ["CheckFailed", "Cluster", "Command", "Finding", "Report", "check_state_machine", "simulate", "simulate_calls"]
+__all__ = ["CheckFailed", "Cluster", "Command", "Finding", "ManualClock", "Report", "check_state_machine", "simulate", "simulate_calls"]
 
 _T = TypeVar("_T")
 
@@ -120,11 +121,12 @@ def simulate_calls(
     ``command`` and ``query`` each make one call of their first argument. The call is recorded and not executed, and it
     ends the function. Without a function, the methods are called with random arguments of the declared types.
 
-    ``invariant`` receives the object after each command. It fails the check if it raises an exception, or returns a
+    ``invariant`` receives the object after each command and timer. It fails the check if it raises an exception, or returns a
     false value other than None. ``previous`` is the class before an upgrade. With ``clusters=0``, only
     ``check_state_machine`` runs.
 
     A write that a ``Table`` refuses fails only its call, on all replicas alike. So it gives a RuntimeWarning, and no finding.
+    An exception in the method of a timer fails the check.
     """
     model = get_model(kind)
     previous_model = None if previous is None else get_model(previous)

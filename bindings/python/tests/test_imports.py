@@ -20,10 +20,10 @@ PACKAGE = Path(__file__).resolve().parents[1] / "oarlock"
 # What each subpackage may import.
 BELOW = {
     "_ffi": {"_errors", "_status"},
-    "_values": {"_failures", "_levels", "_locks", "_msgpack", "_running", "_table", "_warnings"},
-    "_tables": {"_values", "_failures", "_levels", "_locks", "_msgpack", "_plain_rows", "_ranges", "_running", "_table", "_topics", "_warnings"},
+    "_values": {"_failures", "_levels", "_locks", "_msgpack", "_running", "_table", "_timers", "_warnings"},
+    "_tables": {"_values", "_failures", "_levels", "_locks", "_msgpack", "_plain_rows", "_ranges", "_running", "_table", "_timers", "_topics", "_warnings"},
     "_classes": {
-        "_tables", "_values", "_errors", "_failures", "_levels", "_locks", "_machine", "_msgpack", "_running", "_table", "_topics", "_warnings",
+        "_tables", "_values", "_errors", "_failures", "_levels", "_locks", "_machine", "_msgpack", "_running", "_table", "_timers", "_topics", "_warnings",
     },
 }
 FOLDERS = {*BELOW, "_classes._lint", "_testing"}

@@ -142,6 +142,30 @@ class Prices:
         return self.prices.range(first)
 
 
+@oarlock.replicated
+class Leases:
+    def __init__(self) -> None:
+        self.timers = oarlock.Timers()
+
+    @oarlock.command
+    def renew(self, name: str) -> float:
+        self.timers.set(name, 10)
+        return self.timers.remaining(name) or 0.0
+
+    @oarlock.on_timer("timers")
+    def end(self, name: str) -> None:
+        self.timers.stop(name)
+
+
+def mark_timers() -> None:
+    """Only mypy checks this function: the key of a timer is a str."""
+
+    def with_number(self: Leases, key: int) -> None: ...
+
+    oarlock.on_timer("timers")(with_number)  # type: ignore[type-var]
+    Leases().timers.set(1, 10)  # type: ignore[arg-type]
+
+
 def follow(shop: Prices) -> None:
     """Only mypy checks this function: a watch has the types of its arguments, its keys and its rows."""
     shop.prices_from(1)  # type: ignore[arg-type]

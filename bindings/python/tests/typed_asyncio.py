@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Optional, Union
 
-from test_typed import Office, Prices, Stock
+from test_typed import Leases, Office, Prices, Stock
 from typing_extensions import assert_type
 
 import oarlock
@@ -77,6 +77,12 @@ async def watches(client: oarlock.aio.Client) -> None:
         shop.prices_from(1)  # error: arg-type
         async for batch in shop.prices_from("a"):
             batch.rows[0].row.upper()  # error: attr-defined
+
+
+async def timers(client: oarlock.aio.Client) -> None:
+    async with oarlock.aio.connect(Leases, client) as leases:
+        assert_type(await leases.renew("job"), float)
+        leases.timers.stop("job")  # error: attr-defined
 
 
 def without_a_cluster(jobs: Queue[str], anything: List, position: Union[int, slice]) -> None:

@@ -7,6 +7,7 @@ from collections.abc import Container, Iterator
 from typing import Any, Optional
 
 from .._levels import LevelRules
+from .._table import Table
 from .._values._forms import ALL_FORMS
 from .._values._objects import RESOURCES, attributes_of, settings_of
 from .._values._schema import ATOMIC_ITEM, DEFAULT_ATOMIC_ITEM, ProgramMismatch, Schema
@@ -59,8 +60,10 @@ class Atomicity:
         """Raises TypeError if the default would copy a value for each command, or could not undo one. ``state`` is a new
         state, and ``local`` has the names that the class has listed."""
         if self._is_default and (name := next(_mutable_names(root, state, local), None)) is not None:
+            has_table = any(field.type.cls is Table for field in root.fields)
+            cause = f"a Table, but {name} can change outside it" if has_table else f"Timers, and {name} can change outside a Table"
             raise TypeError(
-                f"{self._name} has a Table, but {name} can change outside it, so pass one of these to @oarlock.replicated. "
+                f"{self._name} has {cause}, so pass one of these to @oarlock.replicated. "
                 "With atomic=True, a command that fails changes nothing, but each command copies all fields except the Tables. "
                 "With atomic=False, a command that fails keeps its changes"
             )

@@ -10,7 +10,7 @@ import functools
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple, TypeVar
 
-from .._table import Table
+from .._table import RowField
 from .._values._objects import RESOURCES, attributes_of, set_attribute
 from .._values._state import Writer
 from .._values._types import SCALARS, Type
@@ -71,7 +71,7 @@ class OuterFields:
 
     def _initial_of(self, value: Any, active: Callable[[], set[int]]) -> _Initial:
         """``active`` returns the ids of all objects in the active fields, which takes a walk of the state."""
-        if value is _UNSET or isinstance(value, Table):  # An inactive table refuses every write.
+        if value is _UNSET or isinstance(value, RowField):  # It keeps no write while it is inactive.
             return _Initial(value, b"", False, {})
         fingerprint = self._fingerprint(value)
         if type(value) not in SCALARS and (fingerprint or _is_container(value)):
@@ -84,7 +84,7 @@ class OuterFields:
 
     def _is_never_copied(self, item: Any) -> bool:
         """Finds the locks, the loggers, the tables, and the outermost object."""
-        return isinstance(item, (*RESOURCES, Table, self._root.cls))
+        return isinstance(item, (*RESOURCES, RowField, self._root.cls))
 
     def _walk(self, values: list[Any], ends: set[int]) -> Iterator[Any]:
         """Yields the objects in ``values``, but does not look into those whose ids are in ``ends``."""

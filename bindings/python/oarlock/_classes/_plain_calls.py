@@ -44,21 +44,25 @@ def _wrapper(function: Any) -> Callable[..., Any]:
 
     @functools.wraps(function)
     def call(self: Any, /, *arguments: Any, **named: Any) -> Any:
-        model = getattr(type(self), "__oarlock_model__", None)
         # In a replica the schema decides, and not the program. Only the outermost call is undone.
-        is_inner_call = running.group is not None or _calling.is_inside
-        if is_inner_call or model is None or not model.atomicity.holds_under(running.rules):
+        if running.group is not None or _calling.is_inside:
             return function(self, *arguments, **named)
-        with _one_at_a_time:
-            try:
-                _calling.is_inside = True
-                tables = tables_of(model, self)
-                if tables is None:
-                    return function(self, *arguments, **named)
-                return tables.call(self, lambda: function(self, *arguments, **named), is_command)
-            finally:
-                _calling.is_inside = False
+        return run_plain_call(self, lambda: function(self, *arguments, **named), is_command)
 
     vars(call)[_MARK] = True
     keep_dispatching(function, call)
     return call
+
+
+def run_plain_call(state: Any, method: Callable[[], Any], is_command: bool) -> Any:
+    """Runs the outermost call of an object without a server."""
+    model = getattr(type(state), "__oarlock_model__", None)
+    if model is None or not model.atomicity.holds_under(running.rules):
+        return method()
+    with _one_at_a_time:
+        try:
+            _calling.is_inside = True
+            tables = tables_of(model, state)
+            return method() if tables is None else tables.call(state, method, is_command)
+        finally:
+            _calling.is_inside = False

@@ -10,6 +10,7 @@ import typing
 from collections.abc import Iterable
 from typing import Any, Optional
 
+from .._timers import Timers
 from .._values._forms import ALL_FORMS
 from .._values._hints import BARE, local_advice, refusal, type_parameters
 from .._values._objects import RESOURCES, attributes_of
@@ -121,6 +122,6 @@ def _type_of(kind: type, name: str, value: Any, assigned: Optional[_Annotations]
         return object
     if cls in BARE and cls is not object:
         return set if getattr(value, "default_factory", None) is set else cls  # A set is refused with its advice.
-    if cls in SCALARS or cls in ALL_FORMS or has_form(cls) or dataclasses.is_dataclass(cls) or record_of(cls) is not None or is_ordinary(cls):
+    if cls is Timers or cls in SCALARS or cls in ALL_FORMS or has_form(cls) or dataclasses.is_dataclass(cls) or record_of(cls) is not None or is_ordinary(cls):
         return cls
     raise TypeError(f"{refusal(cls, where)}. {local_advice(name)}")

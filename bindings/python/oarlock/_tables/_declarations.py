@@ -11,7 +11,8 @@ from typing import Any, NamedTuple, Optional
 
 from .._msgpack import DEPTH_MAX
 from .._ranges import KEY_NAMES, Names
-from .._table import Table
+from .._table import RowField, Table
+from .._timers import TimerRow, Timers
 from .._values._after_restore import marked_names
 from .._values._forms import Form
 from .._values._generator import key_type, own_fields
@@ -24,10 +25,16 @@ from ._keys import PARTS
 from ._row_codec import Read, Readers, Shape, Write, Writers
 
 DEFAULT_BYTES_MAX = 256
+_DUE = "oarlock:due"
 _CONSTANT_FACTORIES = (*SCALARS, bytearray, collections.Counter, collections.OrderedDict, collections.deque)
 
 
-def placeholder(find: Callable[[], Table[Any, Any]]) -> Form:
+def noun_of(cls: type) -> str:
+    """Names a Table or Timers in a message."""
+    return "a Timers object" if issubclass(cls, Timers) else "a Table"
+
+
+def placeholder(find: Callable[[], RowField[Any]]) -> Form:
     """Returns the form that a table has in the snapshot of the other fields."""
     return Form(int, lambda table: 0, lambda zero: find(), None)
 
@@ -41,9 +48,12 @@ class Default(NamedTuple):
 
 
 class Declaration:
-    """One table of a program."""
+    """One table of a program, or one field with timers."""
 
     def __init__(self, field: Field) -> None:
+        self.cls: Any = Timers if field.type.cls is Timers else Table
+        if self.cls is Timers:
+            field = field._replace(type=_table_of_timers(field.type))
         self.name, self.path, self.where = field.name, field.type.path, field.type.where
         self.key, self.row = key_type(field.type), field.type.children[0]
         self._key_parts = self.key.children if self.key.fixed else (self.key,)
@@ -101,6 +111,8 @@ class Declaration:
     def require(self, items: Iterable[str]) -> None:
         """Raises ProgramMismatch unless the program can read and write the rows of a table with these items."""
         stored = {item for item in items if " default=" not in item}
+        if stored & self._items and (f"{self.path}[] field={_DUE}" in stored) != (self.cls is Timers) and stored - self._items:
+            raise ProgramMismatch(f"{self.where} has changed between a Table and Timers: keep the old type, and add a field with a new name")
         if lacking := stored - self._items:
             raise ProgramMismatch(self._explain(min(lacking)))
         for t in self.row.walk():
@@ -161,6 +173,13 @@ class Declaration:
         return {field.type.path for t in self.row.walk() for field in t.fields if f"{t.path} field={field.stored}" in schema.items}
 
 
+def _table_of_timers(t: Type) -> Type:
+    """Does not use a Describer, which would enter the class of the rows into the application's schema by its name."""
+    due = Field("due", _DUE, _DUE, Type("int", f"{t.path}[].{_DUE}", t.where, int), None)
+    row = Type("object", f"{t.path}[]", t.where, TimerRow, fields=(due,))
+    return Type("Table[str]", t.path, t.where, dict, container=Table, key=str, children=(row,))
+
+
 def _elements(t: Type) -> list[Type]:
     return t.inner if t.children else []
 
@@ -205,13 +224,13 @@ def split_tables(state: Type, refuse: Callable[[str], object]) -> tuple[Type, li
     """Returns the type of a state in which the tables have no contents, and the tables."""
     fields, tables = [], []
     for field in state.fields:
-        if field.type.container is Table:
+        if field.type.container is Table or field.type.cls is Timers:
             tables.append(table := Declaration(field))
             for text in table.refusals():
                 refuse(text)
             if field.type.optional:
-                refuse(f"{table.where} is a Table, which cannot be None: remove Optional")
-            field = field._replace(type=Type(table.kind, table.path, table.where, Table, form=placeholder(Table)))
+                refuse(f"{table.where} is {noun_of(table.cls)}, which cannot be None: remove Optional")
+            field = field._replace(type=Type(table.kind, table.path, table.where, table.cls, form=placeholder(table.cls)))
         fields.append(field)
     if tables and any(t.target is state for t in state.walk()):
         refuse(f"{state.where} has a Table, so it cannot contain itself: use another class for the inner objects")
@@ -220,17 +239,18 @@ def split_tables(state: Type, refuse: Callable[[str], object]) -> tuple[Type, li
 
 def require_declared_tables(root: Type, state: Any) -> None:
     """Raises TypeError if a new state has a Table that a replica would turn into a dict, or could not store."""
-    declared = {id(getattr(state, field.name, None)) for field in root.fields if field.type.cls is Table}
+    declared = {id(getattr(state, field.name, None)) for field in root.fields if field.type.cls in (Table, Timers)}
     pending = [(root, state)]
     for t, instance in pending:
         types = {field.name: field.type for field in t.fields}
         for name, value in attributes_of(instance).items():
-            if issubclass(type(value), Table):
-                is_allowed = types[name].cls is Table if name in types else name in t.local or id(value) in declared
+            if issubclass(type(value), RowField):
+                cls, example = (Timers, "Timers") if isinstance(value, Timers) else (Table, "Table[str, User]")
+                is_allowed = types[name].cls is cls if name in types else name in t.local or id(value) in declared
                 if not is_allowed:
                     raise TypeError(
-                        f"{t.where}.{name} holds a Table, so it must be a field of the outermost class, with an annotation such as "
-                        "oarlock.Table[str, User]"
+                        f"{t.where}.{name} holds {noun_of(cls)}, so it must be a field of the outermost class, with an annotation such as "
+                        f"oarlock.{example}"
                     )
             elif name in types and types[name].has_fields:
                 pending.append((types[name], value))
@@ -241,13 +261,13 @@ def require_new_tables(kind: type, tables: list[Declaration]) -> None:
     states, seen = [kind(), kind()] if tables else [], set()
     for state in states:
         for table in tables:
-            value = getattr(state, table.name)
-            if len(value) or id(value) in seen:
+            value, name = getattr(state, table.name), table.cls.__name__
+            if (table.cls is Timers and type(value) is not Timers) or len(value) or id(value) in seen:
                 raise TypeError(
-                    f"{table.where} must begin as a new, empty Table: assign oarlock.Table() in __init__, or use "
-                    "field(default_factory=oarlock.Table), and fill it in a command or a migration"
+                    f"{table.where} must begin as a new, empty {name}: assign oarlock.{name}() in __init__, or use "
+                    f"field(default_factory=oarlock.{name}), and fill it in a command or a migration"
                 )
             seen.add(id(value))
-            table.indexes = value._indexes if isinstance(value, Table) else ()
+            table.indexes = value._indexes if isinstance(value, RowField) else ()
             for names in table.indexes:
                 table.indexed_fields(names)

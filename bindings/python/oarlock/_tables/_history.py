@@ -115,6 +115,7 @@ class History:
         self.writes: dict[bytes, tuple[bytes, bytes]] = {}  # The first and the last record of each key that the running command has written.
         self.is_cleared = False  # The running command has deleted all rows.
         self._records, self._budget, self._sum = records, budget, records.sum
+        self._entry_sum = self._sum  # That of the table before the entry of the last write.
         self._changes: list[Change] = []  # They are sorted.
         self._floor = self._last_write = floor
         self._topic = b"\xc1" + name.encode()  # It wakes all readers. A space and some bytes follow for the keys that begin so.
@@ -130,24 +131,28 @@ class History:
         """Adds the writes of a command, and marks the topics of their readers."""
         if not self.writes and not self.is_cleared:
             return
-        # A subclass of Replica may execute several commands for one entry.
-        if self.is_cleared or index <= self._last_write:
+        is_continued = index == self._last_write > self.applied  # Timers run as further commands of an entry.
+        if self.is_cleared or (index <= self._last_write and not is_continued):
             self._changes, self.size, self.is_cleared = [], 0, False
             self._floor = self._last_write = max(index, self._last_write)
             changed(self._topic)
         else:
-            self._add_writes(index)
+            self._add_writes(index, is_continued)
             self._last_write = index
         self._sum = self._records.sum
         self.writes.clear()
 
-    def _add_writes(self, index: int) -> None:
+    def _add_writes(self, index: int, is_continued: bool) -> None:
         """It avoids calls, because each command of a watched table runs it."""
         size, keys = 0, sorted(self.writes)
+        if not is_continued:
+            self._entry_sum = self._sum
         for key in keys:
             old, new = self.writes[key]
-            if old != new:
-                self._changes.append(_new_tuple(Change, (index, key, old, new, self._sum)))
+            if is_continued:
+                size += self._merge(Change(index, key, old, new, self._entry_sum))
+            elif old != new:
+                self._changes.append(_new_tuple(Change, (index, key, old, new, self._entry_sum)))
                 size += len(key) + len(old) + len(new) + CHANGE_BYTES
         self.size += size
         self._budget.add(size)
@@ -157,6 +162,17 @@ class History:
             if self._since_renewal > self._reach() // RENEWAL_SHARE:  # Otherwise the eviction would pass the readers of quiet ranges.
                 self._since_renewal = 0
                 changed(self._topic)
+
+    def _merge(self, change: Change) -> int:
+        """Combines a change with that of an earlier command of its entry. Returns by how much the history has grown."""
+        place, size = bisect_left(self._changes, change[:2]), 0
+        if place < len(self._changes) and self._changes[place].key == change.key:
+            earlier = self._changes.pop(place)
+            change, size = change._replace(old=earlier.old), -earlier.size
+        if change.old == change.new:
+            return size
+        self._changes.insert(place, change)
+        return size + change.size
 
     def _reach(self) -> int:
         """Estimates how many bytes of later changes it takes to evict a change."""

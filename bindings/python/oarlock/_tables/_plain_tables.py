@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Optional, TypeVar
 
 from .._running import running
-from .._table import Table
+from .._table import RowField, Table
 from .._values._objects import set_attribute
 from .._values._schema import Schema
 from .._values._types import Type
@@ -58,13 +58,13 @@ def tables_of(model: Any, state: Any) -> Optional[PlainTableSet]:
     """Takes the Model of an object. Returns None if the object belongs to a replica, or if its constructor has not created
     all tables yet."""
     given: dict[str, Any] = {table.name: getattr(state, table.name, None) for table in model.tables}
-    if not all(isinstance(table, Mapping) for table in given.values()):
+    if not all(isinstance(table, (Mapping, RowField)) for table in given.values()):
         return None
-    owners = [table._rows.plain_owner for table in given.values() if isinstance(table, Table) and isinstance(table._rows, Rows)]
+    owners = [table._rows.plain_owner for table in given.values() if isinstance(table, RowField) and isinstance(table._rows, Rows)]
     if None in owners:
         return None
     for name, table in given.items():
-        if not isinstance(table, Table):  # A test may pass a dict to the constructor of a dataclass.
+        if not isinstance(table, RowField):  # A test may pass a dict to the constructor of a dataclass.
             set_attribute(state, name, Table(table))
     known: Optional[PlainTableSet] = next((owner for owner in owners if owner.belongs_to(state)), None)
     return known or PlainTableSet(model.state, model.tables, model.packages, model.loose_warnings.show, _schema_of(model))

@@ -145,10 +145,18 @@ class CheckedReplica(Replica):
 
     def apply(self, entry: Entry) -> bytes:
         result = super().apply(entry)
+        self._require_invariant()
+        return result
+
+    def _report_timer(self, field: str, key: str, error: Optional[Exception]) -> None:
+        if error is not None:  # No caller would learn of it.
+            raise error
+        self._require_invariant()
+
+    def _require_invariant(self) -> None:
         held = None if self._invariant is None else self._invariant(self.state)
         if held is not None and not held:
             raise AssertionError(f"the invariant does not hold for {self.state!r:.1000}")
-        return result
 
 
 def describe_calls(kind: type, findings: Iterable[Finding]) -> str:

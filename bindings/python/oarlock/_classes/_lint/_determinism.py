@@ -75,7 +75,7 @@ def _explain(command: Entrance, cause: str, factory: str, field: str, place: str
         f"take the value as an argument{default}, and {cure}. "
         "If a cluster already runs this command, keep it and add one with a new name, because old entries lack the argument"
     )
-    if command.kind == "migration":
+    if command.kind in ("migration", "timer"):
         advice = "store a constant, and let a command bring the real values as arguments"
     problem = f"the {command.kind} {command} {cause}, which gives each server another value, so the replicas can diverge"
     return Finding(str(command), f"{problem}: {advice}" + (f". See {place}" if place else ""))

@@ -35,7 +35,7 @@ NONE = frozenset([Value(type(None))])
 
 
 class Entrance(NamedTuple):
-    """A command, a migration or a query."""
+    """A command, a migration, the method of a timer, or a query."""
 
     cls: type
     function: Any
