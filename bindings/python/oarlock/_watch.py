@@ -72,6 +72,8 @@ class Watch(Generic[K, V]):
     def using(self, *, after: Optional[str] = None, old: Optional[bool] = None) -> Watch[K, V]:
         """Returns the same watch with other options. ``after`` is the position of the last batch that you have applied.
         With ``old``, changes also have the rows that they have replaced."""
+        if after is not None and not isinstance(after, str):
+            raise TypeError(f"after must be the position of a batch, and not {type(after).__name__}: pass after=batch.position")
         options = self._after if after is None else after, self._old if old is None else old
         return Watch(self._target, self._method, self._arguments, self._named, *options)
 

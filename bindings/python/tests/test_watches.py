@@ -122,6 +122,7 @@ def test_a_watch_lists_its_range_and_then_yields_what_each_entry_has_done_to_eac
         ]  # fmt: skip
         assert news(iter(board.between(name="a").using(after=listing.position))).rows[0] == RowChange(i, ("a", 1), None, True, None, False)
         assert next(iter(board.between(name="b").using(after=listing.position))).reset
+        pytest.raises(TypeError, board.between().using, after=listing.index).match("after must be .* not int: pass after=batch.position")
 
         board.edit([("a", 5)], [], clears=True)
         cleared = news(batches)
