@@ -10,6 +10,7 @@ LEVEL_MAX = 4  # The highest level that this package implements.
 LEVEL_LAST_CHANGE = 3  # The last level that has changed how a class treats its state (design/levels.md#level-4).
 LEVEL_RELOAD = 3  # A state is reloaded when it rises to this level. A wrapped class goes there straight from level 1.
 LEVEL_RESULT_NAMES = 4  # From this level, the results of commands have drop marks. Only a server announces it.
+LEVEL_TABLE_ADVICE = 4  # From this level, some errors of tables name their cure in commands too. Only a server announces it.
 LEVEL_UNKNOWN = 3  # It applies where nothing shows the level in a server. Logs depend on it, so it never follows LEVEL_MAX.
 
 

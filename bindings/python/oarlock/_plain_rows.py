@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any, Generic, TypeVar
 
-from ._ranges import NAIVE_TIME, NAN, NONE, ORDINARY, Names, Rank, Span, checked_key, mixed_times, rank, simple_rank
+from ._ranges import NAIVE_TIME, NAN, NONE, ORDINARY, STARTS_WITH_ADVICE, Names, Rank, Span, checked_key, mixed_times, rank, simple_rank
 from ._running import running
 
 V = TypeVar("V")
@@ -42,6 +42,21 @@ def _is_comparable(place: _Ranked, bound: _Ranked, span: Span) -> bool:
         if own != others:
             return bool(own[0] <= ORDINARY or others[0] == NONE)
     return True
+
+
+def _starts_with(place: Any, span: Span) -> bool:
+    position, part = len(span.prefix), place
+    if isinstance(place, tuple):
+        if position >= len(place):
+            raise TypeError("starts_with concerns the part after the prefix, but the prefix has all parts")
+        part = place[position]
+    if position < len(span.by):  # It is a rank.
+        if part[0] == NONE:
+            return False
+        part = part[-1]
+    if not isinstance(part, str if isinstance(span.starts_with, str) else bytes):
+        raise TypeError(f"starts_with has {type(span.starts_with).__name__} where {type(part).__name__} is needed")
+    return bool(part.startswith(span.starts_with))
 
 
 class _Cell(Generic[V]):
@@ -102,11 +117,12 @@ class PlainRows(Generic[V]):
         for key, cell in self._cells.items():
             place = cell.note_place(key, by, rank_of) if by else key
             if prefix is not None and not isinstance(place, tuple):
-                raise TypeError(f"a prefix needs keys that are tuples, and not {type(key).__name__}")
+                advice = "" if running.keeps_old_texts else f"; {STARTS_WITH_ADVICE}"
+                raise TypeError(f"a prefix needs keys that are tuples, and not {type(key).__name__}{advice}")
             is_in_bounds = (start is None or place >= start) and (stop is None or place < stop)
             if prefix is None or place[: len(prefix)] == prefix:
                 comparable = [_is_comparable(place, bound, span) for bound in compared]  # Either bound may raise TypeError.
-                if is_in_bounds and all(comparable):
+                if is_in_bounds and all(comparable) and (span.starts_with is None or _starts_with(place, span)):
                     inside.append((place, key, cell))
         inside.sort(key=lambda found: found[0], reverse=span.reverse)
         if by and is_simple:

@@ -8,9 +8,10 @@ import enum
 import math
 import uuid
 from collections.abc import Callable, Container
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Union
 
 KEY_NAMES = "int, str, bytes, bool, UUID, date, datetime with a time zone, or a tuple of these"
+STARTS_WITH_ADVICE = "to select the strings that begin with a text, pass it as starts_with"
 
 Names = tuple[str, ...]  # The fields of an index.
 Place = tuple[Any, ...]  # A row's values of those fields, and then its key. A bound may lack the last parts.
@@ -26,6 +27,7 @@ class Span(NamedTuple):
     prefix: tuple[Any, ...] = ()
     reverse: bool = False
     by: Names = ()
+    starts_with: Union[str, bytes, None] = None
 
 
 def listed(by: Names) -> str:

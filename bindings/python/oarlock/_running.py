@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from typing import Any, NamedTuple, Optional
 
 from ._hosts import Host, hosts, level_on_other_thread
-from ._levels import RULES, LevelRules, wrapped_rules
+from ._levels import LEVEL_TABLE_ADVICE, RULES, LevelRules, wrapped_rules
 
 
 class Group(NamedTuple):
@@ -18,6 +18,7 @@ class Group(NamedTuple):
 
     rules: LevelRules
     versions: Mapping[tuple[str, str], int] = {}  # The active version for each kind and name of a method.
+    announced_level: int = 0  # Unlike the rules, it tells level 4 from level 3.
 
 
 class _Running(threading.local):
@@ -40,6 +41,14 @@ class _Running(threading.local):
         if (error := self.mismatch) is not None:
             self.mismatch = None
             raise error
+
+    @property
+    def keeps_old_texts(self) -> bool:
+        """Whether an error of a table may become part of a replicated result from below LEVEL_TABLE_ADVICE."""
+        if self.group is None:
+            return self.host_level is not None and self.host_level < LEVEL_TABLE_ADVICE
+        is_query = self.now is not None and self.now[1] == 0
+        return self.group.announced_level < LEVEL_TABLE_ADVICE and not is_query
 
     def time_outside(self) -> float:
         """Returns what takes the place of cluster time outside a replica."""

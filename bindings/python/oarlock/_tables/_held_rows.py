@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator
 from sys import getrefcount
 from typing import Any
 
+from .._running import running
 from .._values._objects import attributes_of
 from .._values._types import SCALARS, Type
 from ._rows import Rows
@@ -88,11 +89,11 @@ class HeldRows:
             if len(tables := holders.pop(id(row), [])) > 1 and self._classes[rows].can_change(row):
                 names = sorted({each.declared.where for each in tables})
                 places = " and ".join(names) if names[1:] else f"two keys of {names[0]}"
-                # This text is part of replicated results: do not reword it.
-                yield names[0], (
-                    f"{places} were given the same {type(row).__name__}, which a Table cannot share: "
-                    "keep the row in one place and its key in the other, or store a copy"
-                )
+                # These texts are part of replicated results: do not reword them.
+                cure = "store a copy, or use rows that cannot change, such as a dataclass with frozen=True that has no list or dict"
+                if running.keeps_old_texts:
+                    cure = "keep the row in one place and its key in the other, or store a copy"
+                yield names[0], f"{places} were given the same {type(row).__name__}, which a Table cannot share: {cure}"
 
     def after_command(self, suspects: list[tuple[Rows, KeptRow]], released: list[Kept]) -> None:
         """``released`` has the command's objects, for each table in turn. Its arguments and its exception still exist."""

@@ -7,9 +7,11 @@ import uuid
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from .._running import running
 from .._values._types import Type
 
 INT_BYTES_MAX = 127
+TEXT_END = b"\0\1"  # It follows each str and bytes.
 _HEADS = [((0x80 + size) << 8 * size, size + 1) for bits in range(65) for size in [(bits + 7) >> 3]]  # By the bits of an int.
 EPOCH = datetime.datetime(1970, 1, 1, tzinfo=datetime.timezone.utc)
 MICROSECOND = datetime.timedelta(microseconds=1)
@@ -132,6 +134,8 @@ def key_codec(t: Type, for_bounds: bool = False) -> KeyCodec:
 
     def write(key: Any) -> bytes:
         if not isinstance(key, tuple) or not shortest <= len(key) <= len(parts):
+            if isinstance(key, tuple) and not running.keeps_old_texts:
+                raise TypeError(f"a {'bound or prefix' if for_bounds else 'key'} has {len(key)} parts, but each key is a tuple of {len(parts)}")
             raise _mismatch(key, f"a tuple of {len(parts)}")
         return b"".join([part.write(item) for part, item in zip(parts, key)])
 
