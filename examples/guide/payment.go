@@ -9,7 +9,7 @@ import (
 type (
 	account struct {
 		Cents    uint64
-		Receipts map[string]receipt // by the id of the payment
+		Receipts oarlock.Table[string, receipt] // by the id of the payment
 	}
 	payment struct {
 		ID    string
@@ -22,7 +22,7 @@ type (
 )
 
 func pay(a *account, _ oarlock.Entry, p payment) (receipt, error) {
-	if first, repeated := a.Receipts[p.ID]; repeated {
+	if first, repeated := a.Receipts.Get(p.ID); repeated {
 		if first.Payment != p {
 			return receipt{}, errors.New("the id belongs to another payment")
 		}
@@ -32,6 +32,6 @@ func pay(a *account, _ oarlock.Entry, p payment) (receipt, error) {
 	if r.Paid {
 		a.Cents -= p.Cents
 	}
-	a.Receipts[p.ID] = r
+	a.Receipts.Put(p.ID, r)
 	return r, nil
 }

@@ -24,7 +24,7 @@ func TestPageShowsThePayment(t *testing.T) {
 }
 
 func TestRepeatedPaymentIsChargedOnce(t *testing.T) {
-	accounts := oarlock.NewModel(&account{Cents: 100, Receipts: map[string]receipt{}}, pay)
+	accounts := oarlock.NewModel(&account{Cents: 100}, pay)
 	synctest.Test(t, func(t *testing.T) {
 		cluster := servertest.Start(t, servertest.Options{
 			Machine: func(oarlock.ServerID) oarlock.StateMachine { return accounts.New() },
