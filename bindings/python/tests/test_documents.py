@@ -94,6 +94,7 @@ def test_the_tests_of_the_manual_pass(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.syspath_prepend(tmp_path)
     runpy.run_path(str(tmp_path / "test_stock.py"))["test_no_count_is_negative"]()
     runpy.run_path(str(tmp_path / "test_cluster.py"))["test_nothing_is_lost"]()
+    runpy.run_path(str(tmp_path / "test_locks.py"))["test_a_lease_runs_out"]()
 
 
 def test_the_fastapi_routes_of_the_manual_run_on_a_cluster_in_memory(tmp_path: Path) -> None:
