@@ -39,9 +39,3 @@ func (a *Applier) Rows(r wire.RowsRequest) (page wire.ClientRows, err error) {
 	r.Limit = min(r.Limit, wire.PageRowsMax)
 	return a.machine.(Reporter).Rows(r)
 }
-
-// Usage returns the counters of a machine that Reports.
-func (a *Applier) Usage() (_ wire.Usage, err error) {
-	defer panics.Recover(func() string { return "report the application's metrics" }, &err)
-	return a.machine.(Reporter).Usage()
-}

@@ -248,7 +248,7 @@ func New(s *Shared, g GroupOptions, now time.Duration) (*Replica, error) {
 	r.ctx, r.cancelJobs = context.WithCancelCause(context.Background())
 	r.applier = apply.New(r.ctx, apply.Config{
 		Group: g.ID, Machine: g.StateMachine, Log: o.Log, Snapshots: o.Snapshots, Store: s.identity.Store, Waiters: &s.waiters,
-		Histories: &s.histories, Commands: &s.commands, Loaded: g.Loaded,
+		Histories: &s.histories, Commands: &s.commands, Loaded: g.Loaded, StoredEnd: state.Next,
 	})
 	if o.Answering != nil {
 		r.answering = func(begins bool) { o.Answering(g.ID, begins) }
