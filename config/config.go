@@ -67,8 +67,8 @@ type Config struct {
 	profiles map[raft.ServerID]Profile // The members' names and tags. Neither the map nor the tags are modified in place.
 
 	secret *secret.Secret // see UseSecret
-	// refusedName is the value of cluster.id, if no new cluster may have that name.
-	refusedName string
+	// name is the value of cluster.id, unless that is an id.
+	name string
 
 	database dblog.Opener // Opens the log's database. If nil, log.kind selects the log.
 	network  Network      // The network to use instead of TCP, or nil.

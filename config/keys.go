@@ -213,8 +213,8 @@ func (c *Config) set(key, value string) (wrong string) {
 	}
 	if wrong != "" {
 		c.Members = c.Members[:members]
-	} else if key == "cluster.id" && node.CheckNewClusterName(value) != nil {
-		c.refusedName = value
+	} else if key == "cluster.id" && !strings.EqualFold(value, c.Cluster.String()) {
+		c.name = value
 	}
 	return wrong
 }

@@ -63,10 +63,9 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	}
 	done := maps.Clone(c.shardWork.byKind)
 	c.shardWork.mu.Unlock()
-	s, verdict := metricSink{out: out, id: c.id}, c.judge.lastVerdict()
+	s, verdict := metricSink{out: out, id: c.id}, c.judge.lastView()
 	if state != nil {
-		s.collectShards(state, storeOf(&st), shards, done)
-		verdict = verdict.WithShards(countShards(state, storeOf(&st), shards))
+		s.collectShards(state, verdict.shards, storeOf(&st), shards, done)
 	}
 	s.send(verdictLevel, float64(verdict.Level))
 	if backup != nil {
@@ -217,7 +216,7 @@ func (s metricSink) collectGroup(g *server.GroupStatus) {
 	s.send(snapshotBytes, float64(g.SnapshotBytes), id)
 	s.send(snapshotSeconds, g.SnapshotTook.Seconds(), id)
 	s.send(lastBackup, float64(max(g.LastBackup.Unix(), 0)), id)
-	s.send(commands, float64(g.Commands), id)
+	s.send(commands, float64(g.NewCommands), id)
 	s.send(sessions, float64(g.Sessions), id)
 	s.send(members, float64(len(g.Membership.Voters)), id, "voter")
 	s.send(members, float64(len(g.Membership.Learners)), id, "learner")
@@ -269,7 +268,9 @@ func (s metricSink) collectApplication(g *server.GroupStatus, id string) {
 func (s metricSink) collectFollowers(g *server.GroupStatus, id string) {
 	for _, p := range followerProgress(g) {
 		follower := strconv.FormatUint(uint64(p.ID), 10)
-		s.send(followerLag, entriesBehind(g, g.Next-1, p.Match), id, follower)
+		if p.Match > 1 || p.Silent < g.ElectionTimeoutMax { // Otherwise the leader does not know what the follower has.
+			s.send(followerLag, entriesBehind(g, g.Next-1, p.Match), id, follower)
+		}
 		if p.Applied != 0 { // Otherwise the follower has not reported its applied index to this leader.
 			s.send(followerApplyLag, entriesBehind(g, g.Commit, p.Applied), id, follower)
 		}

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"math"
 	"net/http"
 	"reflect"
 	"slices"
@@ -133,10 +132,6 @@ func (h *handler) serveVerdict(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "no verdict: "+err.Error(), http.StatusServiceUnavailable)
 		return
 	}
-	if state := health.Catalog(h.server); state != nil {
-		st := h.server.StatusFrom(catalog.Group+1, math.MaxInt)
-		view.Verdict = view.WithShards(countShards(state, storeOf(&st), st.Groups))
-	}
 	if r.URL.Query().Has("brief") && len(view.Groups) > health.GroupsListedMax {
 		chosen, all := chosenGroup(r), view.Groups
 		view.Groups = slices.Clone(all[:1])
@@ -222,12 +217,31 @@ func (h *handler) serveStatus(w http.ResponseWriter, r *http.Request) {
 	}
 	c.writeJSON(w, struct {
 		server.Status
-		Problems []string
-		Totals   any
-		Time     time.Time
-		Shards   bool
-		Backup   *backupView
-	}{st, problems, totals, time.Now(), shards, backup})
+		Problems    []string
+		Totals      any
+		Time        time.Time
+		Shards      bool
+		Backup      *backupView
+		ClusterName string
+		Names       map[raft.ServerID]string
+	}{st, problems, totals, time.Now(), shards, backup, h.clusterName(), h.memberNames()})
+}
+
+// clusterName returns "" for a cluster that has only an id.
+func (h *handler) clusterName() string {
+	name := internals.Of(h.server).ClusterName()
+	if _, err := raft.ParseClusterID(name); err == nil {
+		return ""
+	}
+	return name
+}
+
+func (h *handler) memberNames() map[raft.ServerID]string {
+	names := make(map[raft.ServerID]string)
+	for id, p := range h.server.Profiles(raft.DefaultGroup) {
+		names[id] = p.Name
+	}
+	return names
 }
 
 func (h *handler) serveEvents(w http.ResponseWriter, _ *http.Request) {

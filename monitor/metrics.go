@@ -62,7 +62,7 @@ var (
 
 // Totals of a server with shards.
 var (
-	shardCount    = gauge("shards", "Shards of the whole cluster, according to this server's catalog: settled, creating, moving, erasing (a former replica is left), deleting, retired (replaced by a recovery), degraded (a server is down) or unavailable (a majority is down).", "kind", "state")
+	shardCount    = gauge("shards", "Shards of the whole cluster, as this server sees them: settled, creating, moving, erasing (a former replica is left), deleting, retired (replaced by a recovery), degraded (a replica is down or has a defect) or unavailable (no write is possible from here).", "kind", "state")
 	shardReplicas = gauge("shard_replicas", "This server's replicas of shards by state: leader, follower, moving, no_leader, problem or stopped.", "kind", "state")
 	shardCommands = counter("shard_commands", "Commands executed by this server's replicas of shards.", "kind")
 	shardReads    = counter("shard_reads", "Queries answered by this server's replicas of shards.", "kind")
@@ -126,7 +126,7 @@ var (
 	snapshotBytes   = gauge("snapshot_bytes", "Size of the newest snapshot.", "group")
 	snapshotSeconds = gauge("snapshot_seconds", "How long the last snapshot took, without the pauses in which it yielded to commands.", "group")
 	lastBackup      = gauge("last_backup_timestamp_seconds", "The last good backup or archive holds every write that was acknowledged before this Unix time; 0 if there is none.", "group")
-	commands        = counter("commands", "Commands that the state machine has executed.", "group")
+	commands        = counter("commands", "Commands that the state machine has executed, without replays.", "group")
 	reads           = counter("reads", "Queries by consistency level.", "group", "consistency")
 	sessions        = gauge("sessions", "Open client sessions.", "group")
 	members         = gauge("members", "Members known to this server, by role: voter or learner.", "group", "role")
@@ -156,7 +156,7 @@ var (
 
 // Metrics of a Go model or a Python class. Shards are added up by kind, and other groups have no kind.
 var (
-	calls       = counter("calls", "Committed calls of a model's or a class's command, by outcome: executed or refused. Every replica counts them, also in the replay after a start.", "group", "kind", "command", "outcome")
+	calls       = counter("calls", "Committed calls of a model's or a class's command, by outcome: executed or refused. Every replica counts them, but not in a replay.", "group", "kind", "command", "outcome")
 	callSeconds = counter("call_seconds", "Time spent in those calls. In Go, it is estimated from samples.", "group", "kind", "command")
 	tableRows   = gauge("table_rows", "Rows in a table.", "group", "kind", "table")
 	tableBytes  = gauge("table_bytes", "Size of a table's encoded keys and rows, without its indexes.", "group", "kind", "table")
@@ -164,7 +164,7 @@ var (
 
 // Metrics of each follower. Only the leader reports them.
 var (
-	followerLag       = gauge("follower_lag_entries", "Entries in the leader's log that the follower has not yet acknowledged.", "group", "follower")
+	followerLag       = gauge("follower_lag_entries", "Entries in the leader's log that the follower has not yet acknowledged. Absent if it has not answered this leader.", "group", "follower")
 	followerApplyLag  = gauge("follower_apply_lag_entries", "Committed entries that the follower has not yet reported as executed.", "group", "follower")
 	followerSilence   = gauge("follower_silent_seconds", "Time since the follower last answered; +Inf if it never did.", "group", "follower")
 	followerRoundTrip = gauge("follower_round_trip_seconds", "Time that the follower takes to answer a heartbeat; 0 until it is measured.", "group", "follower")

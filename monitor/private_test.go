@@ -113,3 +113,40 @@ func TestNoRouteShowsTheErrorOfASnapshot(t *testing.T) {
 		})
 	}
 }
+
+// unsavedRelease adds an item to the schema, which no trial can activate.
+type unsavedRelease struct {
+	unsavedMachine
+	items []string
+}
+
+func (m unsavedRelease) Schema() []string                  { return m.items }
+func (unsavedRelease) SetSchema(statemachine.Schema) error { return nil }
+func (unsavedRelease) ChangeSchema([]string) error         { return nil }
+
+// A follower does not know the leader's private texts, so the leader must not send them.
+func TestNoPageShowsTheErrorThatBlocksARelease(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		items, fails := []string{"state struct"}, new(atomic.Bool)
+		c := servertest.Start(t, servertest.Options{FailuresExpected: true, Machine: func(raft.ServerID) statemachine.StateMachine {
+			return unsavedRelease{unsavedMachine{kv.New(), false, fails}, items}
+		}})
+		time.Sleep(calmTime)
+		items = []string{"state struct", "state.New int"}
+		fails.Store(true)
+		for _, id := range c.IDs() {
+			require.NoError(t, c.Crash(id))
+			require.NoError(t, c.Start(id))
+			time.Sleep(calmTime)
+		}
+		leader, err := c.Leader(t.Context())
+		require.NoError(t, err)
+		g, _ := c.Server(leader).GroupStatus(raft.DefaultGroup)
+		require.Contains(t, fmt.Sprint(g.Upgrade.Blockers), userData)
+		for _, h := range handlers(c) {
+			_, body := sendRequest(h, http.MethodGet, "/verdict")
+			require.Contains(t, body, fmt.Sprintf("waits for server %d: ", leader))
+			require.NotContains(t, body, userData)
+		}
+	})
+}

@@ -19,6 +19,9 @@ const (
 	sampleSpan     = 15 * time.Minute
 )
 
+// gapIntervals is the number of intervals without a sample from which on a chart has a gap.
+const gapIntervals = 3
+
 // sampleHistory holds the recent samples that the monitoring page plots.
 type sampleHistory struct {
 	before   server.Status // the status at the previous sample; only the goroutine calling add uses it, beforeAt and shards
@@ -32,6 +35,7 @@ type sampleHistory struct {
 // sample holds the measurements of one sampleInterval.
 type sample struct {
 	at          time.Time
+	afterGap    bool               // the server was down or paused before this sample
 	median, p99 map[string]float64 // latency in seconds, by stage; stages without measurements are omitted
 	syncs       float64            // per second
 	groups      []groupSample      // sorted by id
@@ -58,7 +62,7 @@ func (h *sampleHistory) status(s *server.Server) server.Status {
 	}
 	h.shards.add(state, s.StatusFrom(catalog.Group+1, math.MaxInt).Groups)
 	for _, done := range h.shards.byKind {
-		st.Groups[0].Commands += done.commands
+		st.Groups[0].NewCommands += done.commands
 		st.Groups[0].Reads.Stale += done.reads // A sample has only the sum of all levels.
 	}
 	return st
@@ -96,6 +100,7 @@ func (h *sampleHistory) add(at time.Time, st server.Status, verdict health.Verdi
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	s.afterGap = len(h.samples) == 0 || seconds > gapIntervals*sampleInterval.Seconds()
 	h.samples = append(slices.DeleteFunc(h.samples, func(o sample) bool { return at.Sub(o.at) > sampleSpan }), s)
 }
 
@@ -103,7 +108,7 @@ func newGroupSample(g, old *server.GroupStatus, members []health.Member, seconds
 	reads := func(r server.ReadCounts) uint64 { return r.Linearizable + r.Lease + r.Bounded + r.Stale }
 	rate := func(now, then uint64) float32 { return float32(float64(max(now, then)-then) / seconds) }
 	s := groupSample{
-		group: g.Group, commands: rate(g.Commands, old.Commands), queries: rate(reads(g.Reads), reads(old.Reads)),
+		group: g.Group, commands: rate(g.NewCommands, old.NewCommands), queries: rate(reads(g.Reads), reads(old.Reads)),
 		unexecuted: float32(entriesBehind(g, g.Commit, g.Applied)),
 	}
 	for _, m := range members {
@@ -138,6 +143,7 @@ func quantile(q float64, buckets []uint64, limit func(bucket int) (time.Duration
 // point is a sample in the form that /samples returns. Each map holds the lines of one plot.
 type point struct {
 	Time                         time.Time
+	AfterGap                     bool
 	Median, P99, Throughput, Lag map[string]float64
 }
 
@@ -157,7 +163,7 @@ func (h *sampleHistory) points(group raft.GroupID, after time.Time) (points []po
 			lag[name] = max(lag[name], float64(f.behind))
 		}
 		points = append(points, point{
-			Time: s.at, Median: s.median, P99: s.p99, Lag: lag,
+			Time: s.at, AfterGap: s.afterGap, Median: s.median, P99: s.p99, Lag: lag,
 			Throughput: map[string]float64{"commands": float64(g.commands), "queries": float64(g.queries), "syncs": s.syncs},
 		})
 	}

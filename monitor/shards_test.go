@@ -161,7 +161,7 @@ func churnShards(t *testing.T, seed uint64) {
 		for _, h := range all {
 			c.get(h, "/readyz", http.StatusOK)
 			c.get(h, "/livez", http.StatusOK)
-			require.Equal(t, "ok", getJSON[struct{ Level string }](t, h, "/verdict").Level)
+			require.Equal(t, "ok", getJSON[verdict](t, h, "/verdict").Level, getJSON[shardMap](t, h, "/shards").Problems)
 		}
 	}
 	work.Wait()
@@ -169,6 +169,7 @@ func churnShards(t *testing.T, seed uint64) {
 	for line := range strings.Lines(c.logged()) {
 		require.NotRegexp(t, `group=\d{13}`, strings.ReplaceAll(line, fmt.Sprint(catalog.Group), ""), "no line is about a shard")
 	}
+	time.Sleep(calmTime)
 	view := getJSON[shardMap](t, all[1], "/shards")
 	require.Empty(t, view.Problems)
 	for _, row := range view.Servers {
@@ -217,11 +218,15 @@ func TestOneStoppedShardTakesNoServerOutOfService(t *testing.T) {
 				require.Len(t, problems, 1)
 				require.Regexp(t, "restart this server.*broken", problems[0])
 				require.Contains(t, c.get(all[id], "/metrics", http.StatusOK), fmt.Sprintf(`server="%d",state="stopped"} 1`, id))
-				require.Equal(t, "degraded", getJSON[verdict](t, all[id], "/verdict").Level)
 			}
 		}
 		require.Equal(t, 2, stopped)
-		require.Regexp(t, `^shard users/1 .* knows no leader`, getJSON[shardMap](t, all[3], "/shards").Problems[0])
+		for _, h := range all {
+			require.Equal(t, "1 of 3 shards are stopped", getJSON[verdict](t, h, "/verdict").Text)
+			view := getJSON[shardMap](t, h, "/shards")
+			require.Regexp(t, `^users/1: stopped: no leader; server 1 has stopped; server 2 has stopped$`, view.Problems[0])
+			require.Equal(t, "ppn", view.Servers[0].Marks[1:2]+view.Servers[1].Marks[1:2]+view.Servers[2].Marks[1:2])
+		}
 	})
 }
 
@@ -356,6 +361,30 @@ func TestPageAccountsForTheWorkAndTheLeaderOfEveryShard(t *testing.T) {
 				leaders += row.Leaders
 			}
 			require.Equal(t, 12, leaders)
+		}
+	})
+}
+
+// Each server has more replicas than one response holds.
+func TestSurveyOfManyShardsFindsEveryLeaderAndWakesNone(t *testing.T) {
+	slowtest.Mark(t)
+	bubble.Test(t, func(t *testing.T) {
+		const count = 300
+		c := startShardCluster(t, 3, 1)
+		c.create("users", count)
+		require.NoError(t, c.Settle(c.ctx))
+		h := monitor.Handler(c.Server(1), monitor.Options{})
+		time.Sleep(2 * calmTime)
+		require.Equal(t, "ok", getJSON[verdict](t, h, "/verdict").Level)
+		for _, row := range getJSON[shardMap](t, h, "/shards").Servers {
+			leaders := 0
+			for _, g := range c.Server(row.ID).Status().Groups[2:] {
+				require.True(t, g.Quiet)
+				if g.Role == raft.RoleLeader {
+					leaders++
+				}
+			}
+			require.Equal(t, []int{count, leaders}, []int{row.Replicas, row.Leaders})
 		}
 	})
 }

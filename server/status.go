@@ -123,6 +123,7 @@ func (s *Server) GroupStatus(id raft.GroupID) (st GroupStatus, ok bool) {
 func (g *group) status() GroupStatus {
 	st := g.replica.Status()
 	st.CommandsHeld = g.s.holdsGroup(g.id)
+	st.RejectsCommands = st.RejectsCommands || st.CommandsHeld && st.Role == raft.RoleLeader
 	return st
 }
 

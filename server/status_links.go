@@ -53,7 +53,13 @@ func (s *Server) brokenLinks() (broken []wire.BrokenLink) {
 
 // report returns a replica's part of a survey.
 func (g *group) report() wire.ReplicaReport {
-	report := g.replica.Report()
+	report := g.reportWithoutLinks()
 	report.BrokenLinks = wire.LastingLinks(g.s.brokenLinks(), g.replica.ElectionTimeout())
+	return report
+}
+
+func (g *group) reportWithoutLinks() wire.ReplicaReport {
+	report := g.replica.Report()
+	report.Rejecting = report.Rejecting || raft.ServerID(report.Leader) == report.Server && g.s.holdsGroup(g.id)
 	return report
 }

@@ -53,7 +53,7 @@ const (
 //
 // In the result of Server.Upgrade, PendingCount is the number of schema items that a member's program adds or removes, and
 // that wait for the activation. PendingItems has the first 20 of them. The positions of a Go command's fields count only if nothing
-// else waits.
+// else waits. Summary describes all of them and the next version for a person, in lines such as "add: the command transfer".
 //
 // In that result, Fills has the unfinished fills of a Model.
 //

@@ -276,7 +276,11 @@ func printPlan(p raft.MembershipPlan, v planView) error {
 		if m.MovesTo != "" {
 			address += ", then " + m.MovesTo
 		}
-		fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%d\t%s\t%s\n", m.ID, m.Now, m.Then, m.Heard, m.Behind, address, m.Store)
+		behind := fmt.Sprint(m.Behind)
+		if m.Heard == "never" { // The leader does not know what the member has.
+			behind = "-"
+		}
+		fmt.Fprintf(w, "%d\t%s\t%s\t%s\t%s\t%s\t%s\n", m.ID, m.Now, m.Then, m.Heard, behind, address, m.Store)
 	}
 	if err := w.Flush(); err != nil {
 		return err

@@ -16,6 +16,7 @@ import (
 
 func newMemberWait() *cobra.Command {
 	f := &memberFlags{}
+	var allowsRejecting bool
 	c := f.newAdminCommand("wait [CONFIG] [ID...]", "Wait until servers are ready after a restart", groupFilterHelp, func(g *adminCall, words []string) error {
 		var ids []raft.ServerID
 		for _, word := range words {
@@ -26,7 +27,7 @@ func newMemberWait() *cobra.Command {
 			ids = append(ids, id)
 		}
 		ready, err := inspect.Readiness{
-			Cluster: g.cluster, Client: g.client, Servers: ids, Timeout: f.timeout,
+			Cluster: g.cluster, Client: g.client, Servers: ids, Timeout: f.timeout, AllowsRejecting: allowsRejecting,
 			Waiting: func(reason error) { fmt.Fprintf(stderr, "waiting: %v\n", reason) },
 		}.Wait(g.ctx)
 		defer g.printRestoreReports(ready)
@@ -46,11 +47,13 @@ func newMemberWait() *cobra.Command {
 		"Exit status 1: a server was not ready within --timeout, or there is no leader. If so, do not restart\n" +
 		"another server. The error shows which server is not ready; see that server's log for the reason.\n" +
 		"Voters that run but cannot reach each other are not ready, if the cluster then survives fewer failures.\n" +
+		"A group whose leader rejects all commands is not ready. To roll out the cure, add --allow-rejecting.\n" +
 		"The command fails at once if the state of a new program differs from that of the previous one, or if a\n" +
 		"server's files were deleted.\n\n" +
 		"Notes about a restore, and about a backup that was not restored, follow on standard error.\n\n" +
 		"When you restart a server, stop its old process before you run this command. Otherwise the command\n" +
 		"reports the old process as ready."
+	c.Flags().BoolVar(&allowsRejecting, "allow-rejecting", false, "succeed even if a group rejects all commands")
 	return c
 }
 

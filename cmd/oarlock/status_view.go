@@ -50,6 +50,7 @@ const statusJSONHelp = "--json prints an object with the list \"servers\". Each 
 	"                on the leader of group 1: how many members are marked as spares, and how many of them\n" +
 	"                could take a vote now; absent if there are none\n" +
 	"  commands_held true: the restored group refuses commands until it has more voters; otherwise absent\n" +
+	"  rejects_commands true: this leader rejects every command; otherwise absent\n" +
 	"  store_deleted true: the server's files were deleted while it runs; otherwise absent\n" +
 	"  last_backup   the time of the last good backup, in UTC; absent if there is none\n" +
 	"  last_term     the term of the last log entry (index next - 1); absent if the log is empty\n" +

@@ -44,8 +44,8 @@ func SummarizeUpgrades(action wire.UpgradeAction, results []Result[wire.UpgradeS
 		if sum.Atomic != wire.AtomicOff {
 			sum.Atomic = cmp.Or(r.Value.Atomic, sum.Atomic)
 		}
-		if sum.PendingCount == 0 { // Like the versions, the items are those of one group.
-			sum.PendingItems, sum.PendingCount = r.Value.PendingItems, r.Value.PendingCount
+		if sum.PendingCount == 0 && len(sum.Summary) == 0 { // Like the versions, the items are those of one group.
+			sum.PendingItems, sum.PendingCount, sum.Summary = r.Value.PendingItems, r.Value.PendingCount, r.Value.Summary
 		}
 	}
 	sum.CanFinalize = ready && !sum.Finalized

@@ -8,6 +8,7 @@ type Replica struct {
 	StorageHung, StoreDeleted, DiskFull         bool
 	NoSnapshot, ApplyHung, Witness              bool
 	NoLeader, CommandsHeld                      bool
+	Rejecting                                   bool // it leads, and rejects every command
 	Refused                                     bool // a peer rejects its messages
 	Fetching, Stalled                           bool // as in wire.FollowerReport
 
@@ -94,6 +95,7 @@ func defects(r Replica) []defect {
 		{r.Witness, 0, Proceed, Unfit, "is a witness, which runs no application"},
 		{r.NoSnapshot, NotServing, Wait, Unfit, "waits for a snapshot: it votes, but serves no clients"},
 		{r.ApplyHung, NotServing, Proceed, Good, "has a state machine that hangs: it votes, but serves no clients"},
+		{r.Rejecting, NotServing, Wait, Good, "leads, but rejects all commands"},
 		{r.NoLeader, 0, Wait, Good, "knows no leader"},
 		{r.CommandsHeld, 0, Wait, Good, "accepts no command yet"},
 		{r.ReplayPending, 0, Wait, Failing, "is still executing its log, or comparing it with its last check"},

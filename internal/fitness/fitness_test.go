@@ -31,6 +31,7 @@ var outcomes = map[string]outcome{
 	"Witness":       {NotServing, Proceed, Unfit},
 	"NoLeader":      {0, Wait, Good},
 	"CommandsHeld":  {0, Wait, Good},
+	"Rejecting":     {NotServing, Wait, Good},
 	"Refused":       {0, Wait, Good},
 	"Fetching":      {NotStoring | NotServing, Wait, Good},
 	"Stalled":       {NotStoring | NotServing, Proceed, Good},

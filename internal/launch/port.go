@@ -22,7 +22,7 @@ func (o Options) spec(c *config.Config) (*node.Spec, error) {
 		return nil, err
 	}
 	if spec.NameRefusal == nil && node.ClusterNamed(o.Cluster) == spec.Cluster {
-		spec.NameRefusal = node.CheckNewClusterName(o.Cluster)
+		spec.ClusterName, spec.NameRefusal = o.Cluster, node.CheckNewClusterName(o.Cluster)
 	}
 	spec.OpensState = spec.OpensState || o.Node.OpenMachine != nil
 	return spec, spec.UsePort(o.Listener, o.Dial)

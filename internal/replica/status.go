@@ -18,6 +18,7 @@ type GroupStatus struct {
 	Applied     raft.Index // last log entry that the state machine has executed
 	Sessions    int64
 	Commands    uint64 // commands executed since the server started
+	NewCommands uint64 `json:",omitempty"` // Commands, without the replay of the log that the server had at its start
 	TailBytes   int64
 	Inbox       BoundStatus
 	Uncommitted BoundStatus
@@ -85,7 +86,7 @@ func (r *Replica) Status() GroupStatus {
 	}
 	// A restore's job can find a state on disk that is ahead of the saved commit index. That counts once the job has finished.
 	st.Applied = min(st.Applied, max(st.Commit, r.applied))
-	st.Timers = r.applier.HasTimers()
+	st.Timers, st.NewCommands = r.applier.HasTimers(), r.applier.NewCommands()
 	if st.Timers && st.Role == raft.RoleLeader {
 		st.TimersNow = max(st.ClusterTime, 1)
 	}
@@ -93,6 +94,7 @@ func (r *Replica) Status() GroupStatus {
 		st.Role, st.Leader, st.Progress, st.Votes = raft.RoleFollower, 0, nil, nil
 		st.Lease, st.LeaseEnd, st.Transferring, st.Successor, st.ReadOnly = false, 0, false, 0, false
 	}
+	st.RejectsCommands = st.Role == raft.RoleLeader && r.proposals.checkProposable(&proposal{Proposal: Proposal{Kind: raft.KindCommand}}) != nil
 	// Do not report a leader as removed yet: it must first commit the change and transfer leadership.
 	leaving := st.Refused.Reason == raft.RefusalRemoved && st.Role == raft.RoleLeader
 	st.Removed = st.Refused.Reason == raft.RefusalRemoved && !leaving
@@ -215,15 +217,22 @@ func (r *Replica) report() wire.ReplicaReport {
 		Term:       uint64(st.Term), Leader: uint64(st.Leader),
 		Stopped: st.Fenced != nil, LostData: st.LostData, StorageHung: st.StorageHung, DiskFull: st.Full,
 		ApplyHung: st.ApplyHung > 0, NoSnapshot: st.NoSnapshot != nil, Quarantined: st.Checks.Quarantined || st.Checks.Replacing,
-		Witness: st.Witness, StoreDeleted: st.StoreDeleted,
+		Witness: st.Witness, StoreDeleted: st.StoreDeleted, Rejecting: st.RejectsCommands, Build: st.Checks.Build,
+		Troubled: st.Refusal != "" || len(st.Checks.Differences) > 0,
+	}
+	if st.Role == raft.RoleLeader {
+		report.Release = r.upgrades.releaseReport(&st.Upgrade)
+	}
+	if r.shared.CatalogOwns(r.group.ID) && (st.Removed || !st.Born) {
+		report.NotOpen = true // Such a replica is arriving or leaving.
 	}
 	for _, p := range st.Progress {
-		match := p.Match
+		match, silent := p.Match, p.Silent >= r.timeoutMax()
 		if match <= 1 && st.First > 1 { // No match yet: count from the log's start, since a restored group does not begin at 1.
 			match = st.First - 1
 		}
 		report.Followers = append(report.Followers, wire.FollowerReport{
-			Server: uint64(p.ID), Store: p.Store, Silent: p.Silent >= r.timeoutMax(),
+			Server: uint64(p.ID), Store: p.Store, Silent: silent, Unheard: silent && p.Match <= 1,
 			Fetching: p.State == raft.ProgressSnapshot, LostData: p.LostLog, DiskFull: p.Full, Stalled: p.Stalled,
 			Behind:  uint64(max(st.Next-1, match) - match),
 			Witness: r.isWitness(raft.Member{ID: p.ID, Store: p.Store}),

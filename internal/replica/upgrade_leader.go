@@ -368,6 +368,7 @@ func (u *upgrades) answerRequest(err error) {
 	changes := waitingChanges(u.r.applier.Rules(), programs)
 	status.LevelBlockers = u.riseBlockers()
 	status.PendingItems, status.PendingCount = changes[:min(len(changes), wire.UpgradePendingMax)], len(changes)
+	status.Summary = summarizeRelease(u.r.applier.Rules(), programs, changes)
 	for _, fill := range u.r.applier.Inspection().Fills {
 		status.Fills = append(status.Fills, wire.UpgradeFill(fill))
 	}

@@ -28,6 +28,8 @@ type Readiness struct {
 	Client *client.Client
 	// Servers lists the servers that must be ready in all their groups. An empty list means all members.
 	Servers []raft.ServerID
+	// AllowsRejecting lets a group count as ready although its leader rejects all commands.
+	AllowsRejecting bool
 	// Timeout is the caller's time limit for Wait. It limits the requests that take no context.
 	Timeout time.Duration
 	// Waiting is called with each new reason why the servers are not ready, once Wait has run for waitQuietTime.
@@ -311,7 +313,16 @@ func (r Readiness) checkGroup(ctx context.Context, group raft.GroupID, ids []raf
 			return nil, &notReadyError{server: m.ID, reason: "answers this command, but does not answer the leader", detail: detail}
 		}
 	}
-	return ready, r.checkTogether(ctx, &at, ready)
+	return ready, cmp.Or(r.checkTogether(ctx, &at, ready), r.checkAccepts(at.Status.Server, &at.Group))
+}
+
+// checkAccepts returns an obstacle if a leader rejects all commands.
+func (r Readiness) checkAccepts(leader raft.ServerID, g *client.GroupStatus) *notReadyError {
+	j := fitness.Judge(fitness.Replica{Rejecting: g.RejectsCommands && !r.AllowsRejecting})
+	if j.Gate == fitness.Proceed {
+		return nil
+	}
+	return &notReadyError{server: leader, reason: j.GateReason, detail: "; `oarlock status` says why; if this rollout is the cure, add --allow-rejecting"}
 }
 
 // isInContact reports whether a member is the leader, or follows it.

@@ -46,6 +46,13 @@ func (r Readiness) readyByStatus(ctx context.Context, required requiredServers) 
 	for group := range r.obstaclesOfGroups(later) {
 		delete(ready, group)
 	}
+	for _, a := range later {
+		for i := range a.Status.Groups {
+			if g := &a.Status.Groups[i]; r.checkAccepts(a.ID, g) != nil {
+				delete(ready, g.Group)
+			}
+		}
+	}
 	return ready
 }
 

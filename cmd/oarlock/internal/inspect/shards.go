@@ -11,7 +11,6 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/node/health"
-	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -32,9 +31,8 @@ type Shards struct {
 	Failure   error                   `json:"-"` // why the catalog could not be read; the other fields are then empty
 
 	state      *catalog.State
-	counts     health.ShardCounts
+	verdict    health.ShardVerdict
 	leaderless []string // the names of the shards that have no leader
-	findings   map[raft.GroupID]shardFinding
 }
 
 // Backup is the newest last good backup that any server knows for a group.
@@ -106,63 +104,31 @@ func observeShards(answers []Answer, ask func() []Answer, load func([]Answer) (*
 	}
 }
 
-// shardJudge evaluates the health of shards. It holds the servers' answers, indexed by group.
-type shardJudge struct {
-	timeout  time.Duration
-	answered map[raft.ServerID]raft.StoreID
-	replicas map[raft.GroupID][]shardReplica
-	earlier  map[raft.GroupID]shardFinding
-	view     *Shards
-}
+// shardReplicas holds the servers' answers, indexed by group.
+type shardReplicas map[raft.GroupID][]shardReplica
 
 type shardReplica struct {
 	answer *Answer
 	*client.GroupStatus
 }
 
-// shardFinding is the result of one group's health check.
-type shardFinding struct {
-	leader   raft.ServerID // 0 if the group accepts no writes
-	degraded bool
-	unknown  bool // only servers that were not asked know the state of a member
-	notes    []string
-}
-
 // judgeShards computes the status of the shards from the servers' answers and a catalog that was read after them. earlier
 // is the previous result, or nil.
 func judgeShards(earlier *Shards, state *catalog.State, answers []Answer, electionTimeout time.Duration) *Shards {
 	v := &Shards{Paused: state.Paused, Sets: []SetStatus{}, Moves: []ShardMove{}, Problems: []ShardProblem{}, Retired: []raft.GroupID{}}
-	v.state, v.Conflicts, v.findings = state, FindConflicts(answers), make(map[raft.GroupID]shardFinding)
-	v.Silent = make(map[raft.ServerID]bool)
-	before := cmp.Or(earlier, v).state
-	j := shardJudge{timeout: electionTimeout, answered: make(map[raft.ServerID]raft.StoreID), replicas: make(map[raft.GroupID][]shardReplica), view: v}
+	v.state, v.Conflicts = state, FindConflicts(answers)
+	e, replicas := v.gatherEvidence(answers, electionTimeout)
+	var before *health.ShardVerdict
 	if earlier != nil {
-		j.earlier = earlier.findings
+		before = &earlier.verdict
 	}
-	for i := range answers {
-		a := &answers[i]
-		v.Silent[a.ID] = a.Err != nil
-		if a.Err == nil {
-			j.answered[a.ID] = a.Status.Store
-		}
-		for k := range a.Status.Groups {
-			g := &a.Status.Groups[k]
-			j.replicas[g.Group] = append(j.replicas[g.Group], shardReplica{a, g})
-		}
-	}
-	var voters []catalog.Store
-	for _, s := range state.Servers {
-		if s.Voter {
-			voters = append(voters, s.Store)
-		}
-	}
-	v.CatalogLeader, _ = j.judge(ShardKey{Group: catalog.Group}, voters)
-	j.addBackup("the catalog", catalog.Group)
-	leaders := make(map[raft.GroupID]raft.ServerID)
+	v.Silent, v.verdict = e.Silent, *health.JudgeShards(e, before)
+	v.CatalogLeader = v.verdict.Findings[catalog.Group].Leader
+	v.addGroup("the catalog", ShardKey{Group: catalog.Group}, replicas)
 	for _, set := range state.Sets {
 		totals := SetStatus{Name: set.Name, Kind: set.Kind, Shards: len(set.Groups), Replicas: set.Replicas}
 		for _, id := range set.Groups {
-			leaders[id] = j.judgeShard(before.Record(id), state.Record(id), &totals)
+			v.addShard(state.Record(id), &totals, replicas)
 		}
 		v.Sets = append(v.Sets, totals)
 	}
@@ -174,61 +140,72 @@ func judgeShards(earlier *Shards, state *catalog.State, answers []Answer, electi
 		}
 	}
 	slices.SortStableFunc(v.Problems, func(a, b ShardProblem) int { return cmp.Compare(min(a.Leader, 1), min(b.Leader, 1)) })
-	v.Servers = health.CountShards(state, func(r *catalog.Record) raft.ServerID { return leaders[r.ID] })
+	v.Servers = health.CountShards(state, func(r *catalog.Record) raft.ServerID { return v.verdict.Findings[r.ID].Leader })
 	return v
 }
 
-// judgeShard adds one shard to the totals, and returns its leader.
-func (j *shardJudge) judgeShard(before, r *catalog.Record, totals *SetStatus) raft.ServerID {
-	v, key := j.view, ShardKey{r.Set, r.Shard, r.ID}
-	if r.Phase != catalog.Recovering && (before == nil || before.Phase != catalog.Active || r.Phase != catalog.Active) {
+func (v *Shards) gatherEvidence(answers []Answer, electionTimeout time.Duration) (health.ShardEvidence, shardReplicas) {
+	replicas := make(shardReplicas)
+	e := health.ShardEvidence{
+		Catalog: v.state, Groups: Judge(withoutShards(answers), nil, electionTimeout), Silent: make(map[raft.ServerID]bool),
+		Describe: func(group raft.GroupID, server raft.ServerID) string {
+			return v.describeReplica(replicas[group], server)
+		},
+	}
+	e.Answered = make(map[raft.ServerID]raft.StoreID)
+	for i := range answers {
+		a := &answers[i]
+		e.Silent[a.ID] = a.Err != nil
+		if a.Err == nil {
+			e.Answered[a.ID] = a.Status.Store
+		}
+		for k := range a.Status.Groups {
+			g := &a.Status.Groups[k]
+			replicas[g.Group] = append(replicas[g.Group], shardReplica{a, g})
+			if !g.Removed && g.Born {
+				e.Reports = append(e.Reports, replicaReport(a.Status, *g, electionTimeout))
+			}
+		}
+	}
+	return e, replicas
+}
+
+func (v *Shards) addShard(r *catalog.Record, totals *SetStatus, replicas shardReplicas) {
+	key := ShardKey{r.Set, r.Shard, r.ID}
+	f, isCreated := v.verdict.Findings[r.ID]
+	if !isCreated {
 		totals.Creating++
-		return 0
+		return
 	}
 	if v.state.IsMoving(r) {
 		totals.Moving++
 		v.Moves = append(v.Moves, moveOf(v.state, key, r))
 	}
-	leader, degraded := raft.ServerID(0), false
-	if advice := r.RecoveryAdvice(); advice != "" {
-		v.Problems = append(v.Problems, ShardProblem{key, 0, []string{advice}})
-	} else {
-		// Check only the replicas that stay in the shard. A replica that is being added or removed normally looks unhealthy
-		// for a while.
-		leader, degraded = j.judge(key, slices.DeleteFunc(slices.Clone(r.Members), func(m catalog.Store) bool {
-			return !slices.Contains(before.Members, m) || !slices.Contains(before.Wanted, m.Server) || !slices.Contains(r.Wanted, m.Server)
-		}))
-		// A member that is leaving still counts for the majority.
-		degraded = degraded || slices.ContainsFunc(r.Members, func(m catalog.Store) bool {
-			return !slices.Contains(r.Wanted, m.Server) && !health.IsUp(v.state, m)
-		})
-	}
-	unknown := v.findings[r.ID].unknown
-	v.counts.Add(r)
 	switch {
-	case unknown && !degraded:
-		totals.Unknown++
-		v.counts.Unknown++
-	case leader == 0 && !unknown:
+	case f.Leaderless:
 		totals.NoLeader++
-		v.counts.Stopped++
 		v.leaderless = append(v.leaderless, key.String())
-	case degraded:
+	case f.Degraded:
 		totals.Degraded++
-		v.counts.Degraded++
+	case f.Hidden:
+		totals.Unknown++
 	}
-	j.addBackup("shard "+key.String(), r.ID)
-	return leader
+	v.addGroup("shard "+key.String(), key, replicas)
 }
 
-func (j *shardJudge) addBackup(name string, group raft.GroupID) {
-	b := Backup{Of: name, Unseen: len(j.replicas[group]) == 0 && j.view.findings[group].unknown}
-	for _, g := range j.replicas[group] {
+// addGroup lists the problems and the backup of a shard or of the catalog.
+func (v *Shards) addGroup(name string, key ShardKey, replicas shardReplicas) {
+	f := v.verdict.Findings[key.Group]
+	if len(f.Notes) > 0 {
+		v.Problems = append(v.Problems, ShardProblem{key, f.Leader, f.Notes})
+	}
+	b := Backup{Of: name, Unseen: len(replicas[key.Group]) == 0 && f.Hidden}
+	for _, g := range replicas[key.Group] {
 		if g.LastBackup.After(b.Time) {
 			b.Time = g.LastBackup
 		}
 	}
-	j.view.Backups = append(j.view.Backups, b)
+	v.Backups = append(v.Backups, b)
 }
 
 func moveOf(state *catalog.State, key ShardKey, r *catalog.Record) ShardMove {
@@ -246,87 +223,14 @@ func moveOf(state *catalog.State, key ShardKey, r *catalog.Record) ShardMove {
 	return move
 }
 
-// judge records a group's problems and returns its leader, or 0 if the group accepts no writes.
-func (j *shardJudge) judge(key ShardKey, staying []catalog.Store) (leader raft.ServerID, degraded bool) {
-	found := j.examine(key, staying)
-	if first, judged := j.earlier[key.Group]; judged && (found.leader == 0 && first.leader != 0 || len(found.notes) > 0 && len(first.notes) == 0) {
-		found = first
-	}
-	j.view.findings[key.Group] = found
-	if len(found.notes) > 0 {
-		j.view.Problems = append(j.view.Problems, ShardProblem{key, found.leader, found.notes})
-	}
-	return found.leader, found.degraded
-}
-
-// examine returns what the servers' answers show about a group. An unreachable member makes the group degraded, but gets
-// no note while there is a leader: the output shows that server once, not for each of thousands of shards.
-func (j *shardJudge) examine(key ShardKey, staying []catalog.Store) shardFinding {
-	var leader raft.ServerID
-	var degraded bool
-	var reports []wire.ReplicaReport
-	var notes []string
-	for _, g := range j.replicas[key.Group] {
-		if !g.Removed && g.Born {
-			reports = append(reports, replicaReport(g.answer.Status, *g.GroupStatus, j.timeout))
-		}
-	}
-	var verdict health.GroupVerdict
-	if len(reports) > 0 {
-		verdict = health.Judge(reports).Groups[0]
-	}
-	if verdict.Level != health.LevelDown {
-		leader = verdict.Leader
-	}
-	// Without any report, a hidden majority may have a leader.
-	mayWork, unknown := leader != 0 || len(reports) == 0 && j.hasHiddenMajority(key.Group), false
-	for _, m := range staying {
-		defect, reported := "does not answer", false
-		if at := slices.IndexFunc(verdict.Members, func(o health.Member) bool { return o.ID == m.Server }); at >= 0 {
-			defect, reported = verdict.Members[at].Defect, !verdict.Members[at].Unknown
-		}
-		if !reported && mayWork && j.isHidden(m) {
-			unknown = true
-			continue
-		}
-		store, answered := j.answered[m.Server]
-		if answered && store == m.ID {
-			defect = j.describeReplica(key.Group, m.Server, defect)
-		} else if leader != 0 && !slices.ContainsFunc(verdict.Members, func(o health.Member) bool { return o.ID == m.Server && !o.Up }) {
-			defect = "" // The leader can reach this server, or the server is no longer a member.
-		}
-		degraded = degraded || defect != ""
-		if defect != "" && (answered || !mayWork) {
-			notes = append(notes, fmt.Sprintf("server %d %s", m.Server, defect))
-		}
-	}
-	if !mayWork {
-		notes = slices.Insert(notes, 0, "no leader")
-	}
-	return shardFinding{leader, degraded, unknown || mayWork && leader == 0, notes}
-}
-
-// isHidden reports whether a server was not asked, but is up according to the catalog. With TLS, the command cannot ask a
-// server that the configuration file lacks.
-func (j *shardJudge) isHidden(m catalog.Store) bool {
-	_, asked := j.view.Silent[m.Server]
-	return !asked && health.IsUp(j.view.state, m)
-}
-
-func (j *shardJudge) hasHiddenMajority(group raft.GroupID) bool {
-	r := j.view.state.Record(group)
-	return r != nil && 2*len(slices.DeleteFunc(slices.Clone(r.Members), j.isHidden)) < len(r.Members)
-}
-
-// describeReplica returns what is wrong with the replica of a server that has answered, or "". If it finds no problem
-// itself, it returns defect, which comes from the judgement of the whole group.
-func (j *shardJudge) describeReplica(group raft.GroupID, server raft.ServerID, defect string) string {
-	at := slices.IndexFunc(j.replicas[group], func(g shardReplica) bool { return g.answer.ID == server })
+// describeReplica returns what a server's status says about the problems of its replica, or "".
+func (v *Shards) describeReplica(replicas []shardReplica, server raft.ServerID) string {
+	at := slices.IndexFunc(replicas, func(g shardReplica) bool { return g.answer.ID == server })
 	if at < 0 {
-		return "has not opened the group"
+		return ""
 	}
-	g := j.replicas[group][at]
-	problems := slices.Concat(ReplicaHealth(*g.GroupStatus).Problems(), j.view.Conflicts[ReplicaKey{server, group}])
+	g := replicas[at]
+	problems := slices.Concat(ReplicaHealth(*g.GroupStatus).Problems(), v.Conflicts[ReplicaKey{server, g.Group}])
 	if len(g.Checks.Differences) > 0 {
 		problems = append(problems, "the replicas differ; run `oarlock verify`")
 	}
@@ -336,7 +240,7 @@ func (j *shardJudge) describeReplica(group raft.GroupID, server raft.ServerID, d
 	if !g.Born {
 		return "has none of the group's data"
 	}
-	return defect
+	return ""
 }
 
 // check returns why the shards do not work, or nil.

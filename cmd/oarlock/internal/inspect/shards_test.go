@@ -76,7 +76,7 @@ func judgeRandomShards(t *testing.T, seed uint64) {
 		})
 		view := observe()
 		require.Empty(t, view.Problems)
-		require.Zero(t, view.counts.Degraded)
+		require.Zero(t, view.verdict.Counts.Degraded)
 		require.NoError(t, view.check())
 	}
 	work.Wait()
@@ -86,25 +86,30 @@ func judgeRandomShards(t *testing.T, seed uint64) {
 	for _, only := range ask() { // The other servers are hidden, as with TLS and an old configuration file.
 		view := judgeShards(nil, state, []Answer{only}, timeout)
 		require.Empty(t, view.Problems)
-		require.Zero(t, view.counts.Degraded+view.counts.Stopped)
-		require.NotZero(t, view.counts.Unknown)
+		require.Zero(t, view.verdict.Counts.Degraded+view.verdict.Counts.Stopped)
+		require.NotZero(t, view.verdict.Counts.Unknown)
 		require.NoError(t, view.check())
 	}
-	for _, at := range random.Perm(4)[:3] {
+	for crashed, at := range random.Perm(4)[:3] {
 		require.NoError(t, c.Crash(raft.ServerID(2+at)))
 		time.Sleep(10 * timeout)
-		want, leaderless := health.ShardCounts{}, []string(nil)
+		var stopped, degraded int
+		var leaderless []string
 		for _, r := range state.Groups {
-			want.Add(r)
 			switch up := slices.DeleteFunc(slices.Clone(r.Members), func(m catalog.Store) bool { return c.Server(m.Server) == nil }); {
 			case len(up) < 2:
-				want.Stopped, leaderless = want.Stopped+1, append(leaderless, fmt.Sprintf("%s/%d", r.Set, r.Shard))
+				stopped, leaderless = stopped+1, append(leaderless, fmt.Sprintf("%s/%d", r.Set, r.Shard))
 			case len(up) < 3:
-				want.Degraded++
+				degraded++
 			}
 		}
+		want := []int{len(state.Groups), stopped, 0, degraded, 0}
+		if crashed == 2 { // Without a leader of group 1, nobody knows that the silent servers are down.
+			want[1], want[2] = 0, stopped
+		}
 		view := observe()
-		require.Equal(t, want, view.counts)
+		got := view.verdict.Counts
+		require.Equal(t, want, []int{got.Active, got.Stopped, got.Unreached, got.Degraded, got.Unknown})
 		require.ElementsMatch(t, leaderless, view.leaderless)
 		require.Equal(t, len(leaderless) > 0 || view.CatalogLeader == 0, view.check() != nil)
 	}

@@ -15,7 +15,7 @@ import (
 func Judge(answers []Answer, shards *Shards, electionTimeout time.Duration) health.Verdict {
 	v := health.Judge(append(replicaReports(answers, electionTimeout), stoppedBesideWitnesses(answers)...))
 	if len(v.Groups) > 0 && shards != nil {
-		v = v.WithShards(shards.counts)
+		v = v.WithShards(shards.verdict.Counts)
 	}
 	return v
 }
@@ -54,7 +54,8 @@ func replicaReport(s client.Status, g client.GroupStatus, electionTimeout time.D
 		Group: g.Group, Server: s.Server, Store: s.Store, Membership: g.Membership, Term: uint64(g.Term), Leader: uint64(g.Leader),
 		Stopped: g.Fenced != "", LostData: g.LostData, StorageHung: g.StorageHung, DiskFull: g.DiskFull, ApplyHung: g.ApplyHung,
 		NoSnapshot: g.NoSnapshot != "", Quarantined: g.Checks.Quarantined || g.Checks.Replacing, Witness: g.Witness,
-		StoreDeleted: g.StoreDeleted, BrokenLinks: wire.LastingLinks(s.BrokenLinks, max(electionTimeout, g.RaisedTimeout)),
+		Rejecting: g.RejectsCommands, StoreDeleted: g.StoreDeleted,
+		BrokenLinks: wire.LastingLinks(s.BrokenLinks, max(electionTimeout, g.RaisedTimeout)),
 	}
 	for _, p := range g.Progress {
 		r.Followers = append(r.Followers, wire.FollowerReport{

@@ -1,0 +1,63 @@
+package replica
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/wire"
+)
+
+func TestSummaryNamesEachPartOfAReleaseOnce(t *testing.T) {
+	var manyFields string
+	for i := range 25 {
+		manyFields += fmt.Sprintf("+state.F%02d int\n", i)
+	}
+	for items, want := range map[string][]string{
+		`+state field=Savings
+		+state.Savings int
+		+state field=Users
+		+state.Users table[str]
+		+state.Users[] object
+		+state.Users[] field=Place
+		+state.Users[].Place str
+		+command deposit/2 object
+		+command deposit/2 field=Payer
+		+command deposit/2.Payer default=a0
+		+result command deposit/2 int
+		+command transfer/1 object
+		+query show/2 object
+		+result query show/2 str
+		+error Overdrawn exception`: {
+			"add: the table Users", "add: the field Savings", "add: the commands deposit (version 2) and transfer",
+			"add: the query show (version 2)", "add: the error Overdrawn",
+		},
+		`+state.oarlock:atomic commands
+		+state.Accounts[].Limit int64
+		+command:pay.Note string
+		+command:lock struct
+		+command:lock.Owner string
+		+result:lock bool
+		-state.Old []struct
+		-state.Old[].Name string`: {
+			"add: atomic commands", "add: the field Accounts[].Limit", "add: the commands lock and pay.Note", "remove: the field Old",
+		},
+		`-state.Size int32
+		+state.Size int64
+		-state.Items[].Count default=01
+		+state.Items[].Count default=02
+		+state.Colour member=RED
+		+command:login.#6 Agent`: {"add: the field Colour.RED", "change: the fields Items[].Count and Size", "change: the command login"},
+		"+a layer's own item": {"add: the item a layer's own item"},
+		manyFields:            {"add: the fields F00, F01, F02, F03, F04, F05, F06, F07, F08, F09 and 15 more"},
+	} {
+		var changes []wire.UpgradeChange
+		for line := range strings.Lines(items) {
+			line = strings.TrimSpace(line)
+			changes = append(changes, wire.UpgradeChange{Item: line[1:], Removes: line[0] == '-'})
+		}
+		require.Equal(t, want, summarizeChanges(changes))
+	}
+}
