@@ -33,7 +33,7 @@ func TestValidRoutesAnswerAndInvalidRequestsAreRefused(t *testing.T) {
 			says         string
 		}{
 			{"GET", "/", 200, "<!doctype html>"},
-			{"GET", "/page.js", 200, "textContent"},
+			{"GET", "/page.js", 200, "showVerdict"},
 			{"GET", "/plot.js", 200, "class Plot"},
 			{"GET", "/page.css", 200, "prefers-color-scheme"},
 			{"GET", "/icon.svg", 200, "<svg"},
@@ -69,7 +69,7 @@ func TestPageLoadsNothingFromOtherHosts(t *testing.T) {
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, httptest.NewRequest("GET", "/", nil))
 		require.Contains(t, w.Header().Get("Content-Security-Policy"), "default-src 'none'; script-src 'self'")
-		for _, path := range []string{"/", "/page.js", "/plot.js", "/page.css"} {
+		for _, path := range []string{"/", "/page.js", "/dom.js", "/plot.js", "/shards.js", "/application.js", "/page.css"} {
 			_, body := sendRequest(h, "GET", path)
 			// This is an XML namespace, which browsers do not load.
 			body = strings.ReplaceAll(body, "http://www.w3.org/2000/svg", "")

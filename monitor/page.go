@@ -15,6 +15,7 @@ var pageRoutes = map[string]http.Handler{
 	"/{$}":            servePageFile("index.html", "text/html; charset=utf-8"),
 	"/page.css":       servePageFile("page.css", "text/css; charset=utf-8"),
 	"/page.js":        servePageFile("page.js", "text/javascript; charset=utf-8"),
+	"/dom.js":         servePageFile("dom.js", "text/javascript; charset=utf-8"),
 	"/plot.js":        servePageFile("plot.js", "text/javascript; charset=utf-8"),
 	"/shards.js":      servePageFile("shards.js", "text/javascript; charset=utf-8"),
 	"/application.js": servePageFile("application.js", "text/javascript; charset=utf-8"),

@@ -1,27 +1,19 @@
 // This module shows the commands and tables of a model or a class.
-
-function cell(text, className) {
-  const node = document.createElement("td");
-  node.textContent = text;
-  if (className) node.className = className;
-  return node;
-}
+import { byId, element, row, show, whole } from "./dom.js";
 
 function showRows(id, items, numbersOf) {
-  document.getElementById(id).hidden = !items.length;
-  document.querySelector(`#${id} tbody`).replaceChildren(...items.map((item) => {
-    const row = document.createElement("tr");
-    row.append(cell(item.kind ? `${item.name} (shards of kind ${item.kind})` : item.name), ...numbersOf(item).map((text) => cell(text, "number")));
-    return row;
+  byId(id).hidden = !items.length;
+  show(byId(`${id}-rows`), items.map((item) => {
+    const name = item.kind ? `${item.name} (shards of kind ${item.kind})` : item.name;
+    return row(`${id}-rows`, name, [element("td", name), ...numbersOf(item).map((text) => element("td", text, "number"))]);
   }));
 }
 
-// showApplication lists the most often refused command first. format has the page's functions for numbers.
+// showApplication keeps the server's order, by name, so that no row moves under the reader. format has the page's functions for numbers.
 export function showApplication(usage, format) {
-  const commands = usage.commands.toSorted((a, b) => b.refused - a.refused || b.executed - a.executed);
-  showRows("commands", commands, (c) => {
+  showRows("commands", usage.commands, (c) => {
     const calls = c.executed + c.refused;
-    return [format.number(c.executed), format.number(c.refused), calls ? format.duration(c.nanos / calls / 1e9) : ""];
+    return [whole(c.executed), whole(c.refused), calls ? format.duration(c.nanos / calls / 1e9) : ""];
   });
-  showRows("tables", usage.tables, (t) => [format.number(t.rows), format.bytes(t.bytes)]);
+  showRows("tables", usage.tables, (t) => [whole(t.rows), format.bytes(t.bytes)]);
 }

@@ -1,4 +1,5 @@
 // This script draws line charts over time as SVG. The colours come from page.css, so they follow the colour scheme.
+import { element, show } from "./dom.js";
 
 const space = "http://www.w3.org/2000/svg";
 const edge = { left: 52, right: 6, top: 8, bottom: 18 };
@@ -17,7 +18,7 @@ function ceiling(value) {
   return [1, 2, 5, 10].map((step) => step * power).find((top) => top >= value);
 }
 
-// Plot draws points, which are {at, values}. A value that is null or missing leaves a gap.
+// Plot draws points, which are {at, afterGap, values}. A value that is null or missing leaves a gap too.
 export class Plot {
   constructor(place, format) {
     this.format = format;
@@ -72,6 +73,7 @@ export class Plot {
       let path = "", drawing = false;
       for (const p of this.points) {
         const value = p.values[name] ?? null;
+        drawing &&= !p.afterGap;
         if (value !== null) path += `${drawing ? "L" : "M"}${x(p.at).toFixed(1)} ${y(value).toFixed(1)}${drawing ? "" : "h0"}`; // h0 draws a lone point
         drawing = value !== null;
       }
@@ -87,14 +89,9 @@ export class Plot {
   }
 
   explain(read) {
-    this.legend.replaceChildren(...this.names.flatMap((name, place) => {
-      const mark = document.createElement("b"), label = document.createElement("span"), value = document.createElement("span");
-      mark.className = `s${place % 5}`;
-      label.textContent = name.replace("_", " ");
-      value.className = "number";
+    show(this.legend, this.names.flatMap((name, place) => {
       const now = read?.values[name] ?? null;
-      value.textContent = now === null ? "–" : this.format(now);
-      return [mark, label, value];
+      return [element("b", [], `s${place % 5}`), element("span", name.replace("_", " ")), element("span", now === null ? "–" : this.format(now), "number")];
     }));
   }
 }
