@@ -71,8 +71,7 @@ func recordShop(t *testing.T) (healthy, held recording) {
 		s := startShop(t)
 		internals.Of(s.Server(1)).SetPage("192.0.2.1:7190")
 		for _, count := range []int{1240, 1, 1, 1, 1, 1, 1, 1, 1, 1, 0} {
-			_, err := s.order.Propose(t.Context(), s.Client(), count)
-			require.Equal(t, count == 0, err != nil, err)
+			s.order(count)
 			time.Sleep(3 * time.Second)
 		}
 		healthy = record(t, s.pages[3])

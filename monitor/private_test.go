@@ -122,6 +122,7 @@ type unsavedRelease struct {
 
 func (m unsavedRelease) Schema() []string                  { return m.items }
 func (unsavedRelease) SetSchema(statemachine.Schema) error { return nil }
+func (unsavedRelease) Inspect() statemachine.Inspection    { return statemachine.Inspection{} }
 func (unsavedRelease) ChangeSchema([]string) error         { return nil }
 
 // A follower does not know the leader's private texts, so the leader must not send them.

@@ -1,35 +1,68 @@
 package monitor_test
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net/http"
-	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/internals"
 	"github.com/oarlock/oarlock/internal/testcluster"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/monitor"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/server/servertest"
 	"github.com/oarlock/oarlock/statemachine"
+	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-type (
-	oldShop struct{ Orders oarlock.Table[int, string] }
-	newShop struct {
-		Orders   oarlock.Table[int, string]
-		Discount int
+// shopMachine counts its calls and rows as a model does. A command is a number of orders, and 0 is refused.
+type shopMachine struct {
+	statemachine.StateMachine
+	isNew bool
+	calls wire.CommandUsage
+	rows  uint64
+}
+
+func (m *shopMachine) Apply(e statemachine.Entry) []byte {
+	count := binary.BigEndian.Uint64(e.Command)
+	if count == 0 {
+		m.calls.Refused++
+		return nil
 	}
-)
+	m.calls.Executed++
+	m.rows += count
+	e.Command = kv.Put([]byte(userData), []byte(userData))
+	return m.StateMachine.Apply(e)
+}
+
+func (m *shopMachine) Schema() []string {
+	items := []string{"state struct", "state.Orders table[int]string"}
+	if m.isNew {
+		items = append(items, "state.Discount int", "command:discount int", "result:discount int")
+	}
+	return items
+}
+
+func (*shopMachine) SetSchema(statemachine.Schema) error { return nil }
+func (*shopMachine) ChangeSchema([]string) error         { return nil }
+func (*shopMachine) Reports() bool                       { return true }
+
+func (*shopMachine) Rows(wire.RowsRequest) (wire.ClientRows, error) {
+	return wire.ClientRows{}, errors.ErrUnsupported
+}
+
+func (m *shopMachine) Usage() (wire.Usage, error) {
+	return wire.Usage{Commands: []wire.CommandUsage{m.calls}, Tables: []wire.TableSize{{Name: "Orders", Rows: m.rows, Bytes: 18 * m.rows}}}, nil
+}
 
 // longName must wrap on a phone.
 const longName = "place_an_order_for_a_customer_who_has_a_remarkably_long_name"
@@ -38,36 +71,16 @@ const longName = "place_an_order_for_a_customer_who_has_a_remarkably_long_name"
 type shop struct {
 	*servertest.Cluster
 	t     *testing.T
-	order *oarlock.Command[*oldShop, int, int]
 	isNew map[raft.ServerID]bool
 	pages map[raft.ServerID]http.Handler
 }
 
 func startShop(t *testing.T) *shop {
 	s := &shop{t: t, isNew: make(map[raft.ServerID]bool), pages: make(map[raft.ServerID]http.Handler)}
-	place := func(orders *oarlock.Table[int, string], count int) (int, error) {
-		if count == 0 {
-			return 0, errors.New("nothing was ordered")
-		}
-		for range count {
-			orders.Put(orders.Len(), userData)
-		}
-		return count, nil
-	}
-	before, after := oarlock.ModelOf(new(oldShop)).Named("shop"), oarlock.ModelOf(new(newShop)).Named("shop")
-	s.order = oarlock.NewCommand(before, longName, func(s *oldShop, _ oarlock.Entry, n int) (int, error) { return place(&s.Orders, n) })
-	oarlock.NewCommand(after, longName, func(s *newShop, _ oarlock.Entry, n int) (int, error) { return place(&s.Orders, n) })
-	oarlock.NewCommand(after, "discount", func(s *newShop, _ oarlock.Entry, n int) (int, error) {
-		s.Discount = n
-		return n, nil
-	})
 	s.Cluster = servertest.Start(t, servertest.Options{
 		Configure: func(id raft.ServerID, o *server.Options) { o.Profile.Name = []string{"paris", "oslo", "rome"}[id-1] },
 		Machine: func(id raft.ServerID) statemachine.StateMachine {
-			if s.isNew[id] {
-				return after.New()
-			}
-			return before.New()
+			return &shopMachine{StateMachine: kv.New(), isNew: s.isNew[id], calls: wire.CommandUsage{Name: longName}}
 		},
 	})
 	for _, id := range s.IDs() {
@@ -87,6 +100,11 @@ func (s *shop) restart(id raft.ServerID) {
 	require.NoError(s.t, s.Start(id))
 	s.openPage(id)
 	time.Sleep(calmTime)
+}
+
+func (s *shop) order(count int) {
+	_, err := s.Propose(s.t.Context(), binary.BigEndian.AppendUint64(nil, uint64(count)))
+	require.NoError(s.t, err)
 }
 
 func (s *shop) upgrade(action client.UpgradeAction) {
@@ -136,8 +154,7 @@ func TestReplayCountsAsNoCallAndNoThroughput(t *testing.T) {
 		for range 6 {
 			for range random.IntN(8) {
 				count := random.IntN(2)
-				_, err := s.order.Propose(t.Context(), s.Client(), count)
-				require.Equal(t, count == 0, err != nil, err)
+				s.order(count)
 				for _, id := range s.IDs() {
 					want[id] = [2]int{want[id][0] + count, want[id][1] + 1 - count}
 				}
@@ -169,8 +186,7 @@ func TestReplayCountsAsNoCallAndNoThroughput(t *testing.T) {
 func TestMemberThatHasNotAnsweredTheLeaderIsNotBehindByAFigure(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		s := startShop(t)
-		_, err := s.order.Propose(t.Context(), s.Client(), 1)
-		require.NoError(t, err)
+		s.order(1)
 		dead, err := s.Leader(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, s.Crash(dead))
@@ -183,7 +199,7 @@ func TestMemberThatHasNotAnsweredTheLeaderIsNotBehindByAFigure(t *testing.T) {
 			require.Contains(t, member, "behind")
 			require.Nil(t, member["behind"])
 			_, text := sendRequest(h, http.MethodGet, "/metrics")
-			require.False(t, strings.Contains(text, fmt.Sprintf(`oarlock_follower_lag_entries{follower="%d"`, dead)))
+			require.NotContains(t, text, fmt.Sprintf(`oarlock_follower_lag_entries{follower="%d"`, dead))
 		}
 	})
 }
