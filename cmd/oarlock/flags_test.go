@@ -27,8 +27,8 @@ var commandKinds = map[string]string{
 	// These run until they are stopped, or ask no server.
 	"":                   "node, cluster, demo grow, demo recover, demo restart, demo shards, certs, secret, version",
 	"json dry-run group": "archive",
-	// repair keeps the old store, and kv export prints nothing but JSON.
-	"timeout":         "bootstrap, lock, kv put, kv append, kv cas, kv export",
+	// repair keeps the old store, kv export prints nothing but JSON, and revoke prints one name a line.
+	"timeout":         "bootstrap, lock, kv put, kv append, kv cas, kv export, revoke",
 	"timeout dry-run": "kv delete, kv import",
 	"json group":      "log dump, log verify, log diff",
 	"json timeout": "init, join, repair, kv get, kv scan, kv watch, " +
