@@ -70,7 +70,7 @@ func (s *serverBinding) openGroup(id raft.GroupID, o *C.oar_group_options, m *C.
 	features.resultBytesMax, features.declaration = uint64(o.result_bytes_max), declarationOf(m, o.pull_declaration)
 	g := node.Group{
 		ID: id, New: o.flags&C.OAR_OPEN_NEW_GROUP != 0,
-		StateMachine: newStateMachine(withResultCheck(h, features, extra.resultCheck), features),
+		StateMachine: newStateMachine(s.withResultCheck(h, features, extra.resultCheck), features),
 	}
 	for _, member := range callersItems(o.members, o.member_count) {
 		g.Founders = append(g.Founders, raft.ServerID(member))

@@ -5,38 +5,9 @@ package main
 import (
 	"io"
 
-	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/statemachine"
 )
-
-// resultCheckingHost wraps a state machine, and compares the results of replayed commands with their results before the restart.
-type resultCheckingHost struct {
-	host
-	check *apply.ResultCheck
-}
-
-// withResultCheck wraps h in a resultCheckingHost if replayed commands must return the same results. If check is nil, it
-// returns h.
-func withResultCheck(h host, features machineFeatures, check *apply.ResultCheck) host {
-	if check == nil || !features.resultsRepeat || features.durable {
-		return h
-	}
-	return resultCheckingHost{h, check}
-}
-
-func (c resultCheckingHost) apply(entries []statemachine.Entry, results [][]byte) (int, error) {
-	n, err := c.host.apply(entries, results)
-	if err != nil {
-		return 0, err
-	}
-	return n, c.check.Compare(entries[:n], results[:n])
-}
-
-func (c resultCheckingHost) restore(snapshot io.Reader) error {
-	c.check.Restoring()
-	return c.host.restore(snapshot)
-}
 
 // machineReset wraps the application's state machine so that it can be emptied for a repair. It takes a snapshot just
 // before the first change of the state, the version or the schema. Taking the snapshot in oar_server_start would block a

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"hash/crc32"
+	"io"
 	"os"
 	"path/filepath"
 	"sync"
@@ -17,6 +18,9 @@ import (
 // ResultCheck detects a state machine that did not start empty. After a restart the log is executed again, and each
 // command must return the same result as before, unless the program has changed. The checksums of the newest results
 // are kept in a file next to the log. Losing that file only disables the check, so the file is never synced.
+//
+// Results also differ by stray bytes. If snapshots prove that the start was empty, a difference is therefore only
+// reported (design/bindings.md#replayed-results).
 type ResultCheck struct {
 	logDir  string // the directory of the log
 	file    string // the name of the file in logDir
@@ -28,6 +32,8 @@ type ResultCheck struct {
 	timer    *time.Timer       // triggers the next save; nil if no save is pending
 	stopped  bool              // no further saves happen
 	used     bool              // the state machine has executed an entry or restored a state since Load
+	start    string            // the checksum of this run's snapshot of the unused state; empty if it is unknown
+	hasStart bool              // this run has asked for that snapshot, or can no longer do so
 }
 
 // savedResults is the content of the file in which a ResultCheck keeps its checksums.
@@ -35,6 +41,10 @@ type savedResults struct {
 	Store   uint32           `json:"store"`   // the CRC-32 of the store's identity
 	Program uint64           `json:"program"` // the version of the program that had these results
 	Results []resultChecksum `json:"results"` // sorted by index; at most savedResultsMax elements
+	// Start is the checksum of the snapshot of the state with which this program first started. It is empty if unknown.
+	Start string `json:"start,omitempty"`
+	// ShowsState is set once a snapshot has differed from that one. Snapshots that leave out the state prove nothing.
+	ShowsState bool `json:"shows_state,omitempty"`
 }
 
 // resultChecksum is an entry's index and the CRC-32 (Castagnoli) of its result.
@@ -74,6 +84,7 @@ func (c *ResultCheck) Load() {
 	defer c.mu.Unlock()
 	c.stopSaving()
 	c.previous, c.saved, c.timer, c.used = make(map[uint64]uint32), savedResults{}, nil, false
+	c.start, c.hasStart = "", false
 	identity, err := smallfile.Read(filepath.Join(c.logDir, "identity"), resultsFileBytesMax)
 	if c.stopped = err != nil; c.stopped {
 		return
@@ -99,23 +110,94 @@ func (c *ResultCheck) Restoring() {
 		c.previous = nil
 	}
 	c.used = true
+	c.saved.ShowsState = true // No server stores a snapshot that it suspects to lack the state.
 }
 
-// Compare records the results of a batch. It returns an error if a result differs from that of the previous run.
-func (c *ResultCheck) Compare(entries []statemachine.Entry, results [][]byte) error {
+// TakeStart returns true once after each Load. The caller must then take a snapshot before the state changes, and pass it to Watch.
+func (c *ResultCheck) TakeStart() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	isFirst := !c.hasStart
+	c.hasStart = true
+	return isFirst
+}
+
+// TrustSnapshots declares that snapshots have the whole state, even if they never change.
+func (c *ResultCheck) TrustSnapshots() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.saved.ShowsState = true
+}
+
+// Watch returns a snapshot that writes the same bytes as s, and notes their checksum if the check needs it.
+func (c *ResultCheck) Watch(s statemachine.Snapshot, isStart bool) statemachine.Snapshot {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !isStart && c.saved.ShowsState {
+		return s
+	}
+	return watchedSnapshot{s, c, isStart}
+}
+
+type watchedSnapshot struct {
+	statemachine.Snapshot
+	check   *ResultCheck
+	isStart bool
+}
+
+// WriteTo implements statemachine.Snapshot.
+func (s watchedSnapshot) WriteTo(w io.Writer) (int64, error) {
+	var sum checksumWriter
+	n, err := s.Snapshot.WriteTo(io.MultiWriter(w, &sum))
+	if err == nil {
+		s.check.noteSnapshot(fmt.Sprint(sum), s.isStart)
+	}
+	return n, err
+}
+
+func (c *ResultCheck) noteSnapshot(sum string, isStart bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	switch {
+	case isStart && c.saved.Start == "" && len(c.previous) == 0:
+		c.start, c.saved.Start = sum, sum
+	case isStart:
+		c.start = sum
+	case c.start != "" && sum != c.start:
+		c.saved.ShowsState = true
+	}
+	c.saveSoon()
+}
+
+// startedEmpty reports whether this run has provably started with the same state as the program's first one. The caller holds mu.
+func (c *ResultCheck) startedEmpty() bool {
+	return c.start != "" && c.start == c.saved.Start && c.saved.ShowsState
+}
+
+const strayBytesAdvice = "in C, clear a struct with memset before you fill it, because its padding and the rest of its arrays have stray bytes"
+
+// Compare records the results of a batch. If a result differs from that of the previous run, it returns an error, or a
+// warning if the state machine has started empty. A run has at most one warning.
+func (c *ResultCheck) Compare(entries []statemachine.Entry, results [][]byte) (warning string, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.used = true
 	for i := range entries {
 		index, sum := entries[i].Index, crc32.Checksum(results[i], castagnoli)
-		if was, known := c.previous[index]; known && was != sum {
+		switch was, known := c.previous[index]; {
+		case !known || was == sum:
+		case c.startedEmpty():
+			c.previous = nil
+			warning = fmt.Sprintf("entry %d has a different result than before the restart, although the state machine started empty: "+
+				"make results depend only on the commands; %s", index, strayBytesAdvice)
+		default:
 			c.stopSaving()
-			return fmt.Errorf("entry %d has a different result than before the restart: the state machine did not start empty, or its results depend "+
-				"on more than the commands. The log is replayed at each start, which requires an empty state. A state machine that keeps its state in a "+
+			return "", fmt.Errorf("entry %d has a different result than before the restart: the state machine did not start empty, or its results depend "+
+				"on more than the commands (%s). The log is replayed at each start, which requires an empty state. A state machine that keeps its state in a "+
 				"file or a database must be durable (load and commit in C, oarlock.Durable in Python). If the difference is harmless, set "+
 				"OAR_MACHINE_RESULTS_VARY in C (in pull mode, clear OAR_PULL_RESULTS_REPEAT) or results_vary in Python. To start once "+
 				"without this check, delete %s",
-				index, c.path())
+				index, strayBytesAdvice, c.path())
 		}
 		if n := len(c.saved.Results); n == 0 || c.saved.Results[n-1].Index < index {
 			c.saved.Results = append(c.saved.Results, resultChecksum{index, sum})
@@ -124,10 +206,15 @@ func (c *ResultCheck) Compare(entries []statemachine.Entry, results [][]byte) er
 	if over := len(c.saved.Results) - savedResultsMax; over > 0 {
 		c.saved.Results = append(c.saved.Results[:0], c.saved.Results[over:]...)
 	}
-	if c.timer == nil && !c.stopped {
+	c.saveSoon()
+	return warning, nil
+}
+
+// saveSoon schedules a save, if there are results. The caller holds mu.
+func (c *ResultCheck) saveSoon() {
+	if c.timer == nil && !c.stopped && len(c.saved.Results) > 0 {
 		c.timer = time.AfterFunc(saveDelay, c.save)
 	}
-	return nil
 }
 
 // stopSaving cancels the pending save and prevents further saves. The caller holds mu.

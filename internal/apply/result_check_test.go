@@ -3,8 +3,10 @@ package apply
 import (
 	"fmt"
 	"hash/crc32"
+	"io"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -30,7 +32,8 @@ func TestResultCheckRejectsAChangedResultOnlyForTheSameStoreAndProgram(t *testin
 				require.NoError(t, os.WriteFile(filepath.Join(dir, "identity"), []byte(identity), 0o600))
 				check.Load()
 				defer check.Close()
-				return check.Compare([]statemachine.Entry{{Index: 3}}, [][]byte{[]byte(result)})
+				_, err := check.Compare([]statemachine.Entry{{Index: 3}}, [][]byte{[]byte(result)})
+				return err
 			}
 			require.NoError(t, run(NewResultCheck(dir, 7), "one", "a"))
 			saved, err := os.ReadFile(filepath.Join(dir, "results.json"))
@@ -62,9 +65,55 @@ func TestResultCheckIgnoresEntriesAfterALaterRestore(t *testing.T) {
 		for range restores {
 			check.Restoring()
 		}
-		return check.Compare([]statemachine.Entry{{Index: 3}}, [][]byte{[]byte(result)})
+		_, err := check.Compare([]statemachine.Entry{{Index: 3}}, [][]byte{[]byte(result)})
+		return err
 	}
 	require.NoError(t, run(0, "own"))
 	require.NoError(t, run(2, "from another cluster's backup"))
 	require.Error(t, run(1, "changed"), "the restore of a start keeps the check")
+}
+
+type textSnapshot struct{ *strings.Reader }
+
+func (textSnapshot) Close() error { return nil }
+
+func TestResultCheckOnlyWarnsIfSnapshotsProveAnEmptyStart(t *testing.T) {
+	for _, c := range []struct {
+		name         string
+		first, again []string // the snapshots of a run, beginning with that of its start
+		isProved     bool
+	}{
+		{"equal starts", []string{"empty", "used"}, []string{"empty"}, true},
+		{"a start with the old state", []string{"empty", "used"}, []string{"used"}, false},
+		{"snapshots that leave out the state", []string{"empty", "empty"}, []string{"empty"}, false},
+		{"no snapshot of the first start", nil, []string{"empty", "used"}, false},
+		{"no snapshot of this start", []string{"empty", "used"}, nil, false},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			dir := t.TempDir()
+			require.NoError(t, os.WriteFile(filepath.Join(dir, "identity"), []byte("one"), 0o600))
+			run := func(snapshots []string, result string) (string, error) {
+				check := NewResultCheck(dir, 7)
+				check.Load()
+				defer check.Close()
+				for _, text := range snapshots {
+					_, err := check.Watch(textSnapshot{strings.NewReader(text)}, check.TakeStart()).WriteTo(io.Discard)
+					require.NoError(t, err)
+				}
+				return check.Compare([]statemachine.Entry{{Index: 3}}, [][]byte{[]byte(result)})
+			}
+			warning, err := run(c.first, "a")
+			require.NoError(t, err)
+			require.Empty(t, warning)
+			for range 2 {
+				warning, err = run(c.again, "b")
+				if c.isProved {
+					require.NoError(t, err)
+					require.Contains(t, warning, "padding")
+				} else {
+					require.ErrorContains(t, err, "padding")
+				}
+			}
+		})
+	}
 }
