@@ -20,7 +20,7 @@ oar_status oar_client_backup_with(oar_client *client, const oar_backup_options *
     if (o.flags & ~(OAR_BACKUP_HISTORY | OAR_BACKUP_FULL_SPEED | OAR_BACKUP_FORCE | OAR_BACKUP_PARTIAL))
         return oar_failed(OAR_ERR_FLAGS, "oar_backup_options.flags (%#x) contains an unknown flag", o.flags);
     if (path == NULL) return oar_failed(OAR_ERR_ARGUMENT, "path is NULL");
-    OAR_TRY(OAR_WITH_CLIENT(client, timeout, OAR_IN_BACKGROUND(oargo_client_backup(go, &o, (char *)(uintptr_t)path, timeout, &made, &task))));
+    OAR_TRY(OAR_WITH_CLIENT(client, timeout, OAR_IN_BACKGROUND_TIMED(oargo_client_backup(go, &o, (char *)(uintptr_t)path, timeout, &made, &task))));
     return copy_info_out(info, &made);
 }
 

@@ -61,33 +61,39 @@ static void deliver_completion(struct oar_call_object *call, oar_completion *c) 
     oar_call_unref(call);
 }
 
-void oar_call_succeed(struct oar_call_object *call, const void *result, size_t result_len, uint64_t index) {
+/* Completes a call with its result. A callback borrows the result if a zero byte already follows it. */
+static void succeed(struct oar_call_object *call, const void *result, size_t result_len, bool has_zero, uint64_t index) {
+    const bool is_callback = call->mode == OAR_CALLED_BACK;
     oar_completion c = call->completion;
+    char *copy = NULL;
     c.index = index;
-    c.text = c.leader_address = "";
+    c.text = c.leader_address = is_callback ? "" : NULL;
     c.result_len = result_len;
-    c.result = result;
-    if (call->mode != OAR_CALLED_BACK) {
-        c.text = c.leader_address = NULL;
-        c.result = result_len == 0 ? NULL : malloc(result_len);
-        /* The command was executed, but there is no memory to return its result. */
-        if (result_len > 0 && c.result == NULL) {
+    c.result = result_len == 0 ? NULL : result;
+    if (result_len > 0 && !(is_callback && has_zero)) {
+        c.result = copy = malloc(result_len + 1);
+        if (copy != NULL) {
+            oar_copy_with_zero(copy, result, result_len);
+        } else { /* The command was executed, but there is no memory to return its result. */
             c.result_len = 0;
             c.status = call->changes_state ? OAR_ERR_UNKNOWN : OAR_ERR_NO_MEMORY;
             c.cause = OAR_ERR_NO_MEMORY;
             c.class_bits = oar_class_of(c.status, c.cause);
-        } else if (result_len > 0) {
-            memcpy((void *)(uintptr_t)c.result, result, result_len);
         }
     }
     deliver_completion(call, &c);
+    if (is_callback) free(copy);
+}
+
+void oar_call_succeed(struct oar_call_object *call, const void *result, size_t result_len, uint64_t index) {
+    succeed(call, result, result_len, false, index);
 }
 
 void oar_calls_succeed(const struct oar_answer *answers, size_t count, struct oar_inbox *inbox, enum oar_type type,
                        uintptr_t go) {
     oar_inbox_defer(inbox);
-    for (size_t i = 0; i < count; i++) 
-        oar_call_succeed(answers[i].call, answers[i].result, answers[i].result_len, answers[i].index);
+    for (size_t i = 0; i < count; i++)
+        succeed(answers[i].call, answers[i].result, answers[i].result_len, true, answers[i].index);
     oar_inbox_flush(inbox, type, go);
 }
 
@@ -100,6 +106,11 @@ void oar_call_fail(struct oar_call_object *call, const struct oar_failure *f) {
     c.system_error = f->system_error;
     c.index = f->index;
     char *text = copy_string(f->text, f->text_len), *address = copy_string(f->address, f->address_len);
+    if (f->cause == OAR_ERR_TIMEOUT && call->request.timeout > 0) {
+        char *longer = oar_text_with_timeout(text == NULL ? oar_status_text(c.status) : text, call->request.timeout);
+        free(text);
+        text = longer;
+    }
     c.text = text;
     c.leader_address = address;
     bool free_here = call->mode == OAR_CALLED_BACK;
@@ -181,7 +192,7 @@ oar_status oar_call_finish(struct oar_call_object *call, int64_t timeout, void *
         status = timeout_error(call);
     }
     oar_call_unref(call);
-    return status;
+    return oar_name_timeout(status, timeout);
 }
 
 /* ---- Call handles ---- */
@@ -215,6 +226,7 @@ oar_status oar_call_wait(oar_call *handle, int64_t timeout, void **result, size_
     if (!oar_call_await(call, &deadline, true, &interrupted)) {
         status = oar_failed_because(OAR_ERR_PENDING, interrupted ? OAR_ERR_INTERRUPTED : OAR_ERR_TIMEOUT,
                                "no result yet: the call is still in progress");
+        status = oar_name_timeout(status, timeout);
     } else {
         if (!atomic_load(&call->completed)) {
             status = cancellation_error(call);

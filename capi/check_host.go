@@ -113,7 +113,7 @@ func (l *retainedBatch) copyOverwrites() {
 	at := uintptr(len(l.commands)) * entryBytes
 	bytes := unsafe.Slice((*byte)(l.buffer.at), l.buffer.size)
 	for _, c := range l.commands {
-		at += uintptr(copy(bytes[at:], c))
+		at += putWithZero(bytes[at:], c)
 	}
 	l.commands = nil
 }

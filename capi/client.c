@@ -55,7 +55,7 @@ oar_status oar_client_enter(oar_client *client, int64_t timeout, uintptr_t *go) 
 static oar_status request_json(oar_client *client, enum oar_op op, int64_t timeout, char **out) {
     if (out == NULL) return oar_failed(OAR_ERR_ARGUMENT, "json is NULL");
     *out = NULL;
-    return OAR_WITH_CLIENT(client, timeout, OAR_IN_BACKGROUND(oargo_client_json(go, op, timeout, out, &task)));
+    return OAR_WITH_CLIENT(client, timeout, OAR_IN_BACKGROUND_TIMED(oargo_client_json(go, op, timeout, out, &task)));
 }
 
 oar_status oar_client_status_json(oar_client *client, int64_t timeout, char **out) {

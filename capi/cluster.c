@@ -340,14 +340,14 @@ oar_status oar_cluster_leader(oar_cluster *cluster, int64_t timeout, uint64_t *s
     *server_id = 0;
     OAR_TRY(oar_check_timeout(timeout));
     OAR_TRY(oar_check_may_wait());
-    return WITH_CLUSTER(cluster, OAR_IN_BACKGROUND(oargo_cluster_leader(go, timeout, server_id, &task)));
+    return WITH_CLUSTER(cluster, OAR_IN_BACKGROUND_TIMED(oargo_cluster_leader(go, timeout, server_id, &task)));
 }
 
 oar_status oar_cluster_settle(oar_cluster *cluster, int64_t timeout) {
     OAR_ENTER();
     OAR_TRY(oar_check_timeout(timeout));
     OAR_TRY(oar_check_may_wait());
-    return WITH_CLUSTER(cluster, OAR_IN_BACKGROUND(oargo_cluster_settle(go, timeout, &task)));
+    return WITH_CLUSTER(cluster, OAR_IN_BACKGROUND_TIMED(oargo_cluster_settle(go, timeout, &task)));
 }
 
 /* ---- Clients and the network ---- */

@@ -62,8 +62,8 @@ func pinBytes(pins *runtime.Pinner, b []byte) (unsafe.Pointer, C.size_t) {
 }
 
 func pinRange(pins *runtime.Pinner, keys dblog.Range) (r C.oar_key_range) {
-	r.from, r.from_len = pinBytes(pins, keys.From)
-	r.to, r.to_len = pinBytes(pins, keys.To)
+	r.from, r.from_len = pinBytes(pins, withZero(keys.From))
+	r.to, r.to_len = pinBytes(pins, withZero(keys.To))
 	return r
 }
 
@@ -76,7 +76,7 @@ func (d hostDatabase) Write(deleted []dblog.Range, records []dblog.Record) error
 		ranges[i] = pinRange(&pins, keys)
 	}
 	for i, r := range records {
-		list[i].key, list[i].key_len = pinBytes(&pins, r.Key)
+		list[i].key, list[i].key_len = pinBytes(&pins, withZero(r.Key))
 		list[i].value, list[i].value_len = pinBytes(&pins, r.Value)
 	}
 	var text *C.char

@@ -170,7 +170,7 @@ func (d *deliverer) deliverBatches(all []callResult) {
 	for len(all) > 0 {
 		n, need := 0, uintptr(0)
 		for n < len(all) {
-			more := unsafe.Sizeof(C.struct_oar_answer{}) + uintptr(len(all[n].result))
+			more := unsafe.Sizeof(C.struct_oar_answer{}) + uintptr(len(all[n].result)) + 1
 			if n > 0 && need+more > deliveryBytesMax {
 				break
 			}
@@ -196,7 +196,7 @@ func (d *deliverer) fillBuffer(all []callResult, need uintptr) {
 		list[i] = C.struct_oar_answer{call: all[i].call, result_len: C.size_t(len(all[i].result)), index: C.uint64_t(all[i].index)}
 		if len(all[i].result) > 0 {
 			list[i].result = unsafe.Pointer(&bytes[at])
-			at += uintptr(copy(bytes[at:], all[i].result))
+			at += putWithZero(bytes[at:], all[i].result)
 		}
 	}
 }

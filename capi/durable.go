@@ -73,18 +73,18 @@ func recordsToC(records []statemachine.Record) *C.oar_record {
 	head := uintptr(len(records)) * unsafe.Sizeof(C.oar_record{})
 	need := head
 	for _, r := range records {
-		need += uintptr(len(r.Key) + len(r.Value))
+		need += uintptr(len(r.Key)+len(r.Value)) + 2
 	}
 	// C.malloc never returns nil: Go ends the process if memory runs out.
 	at := C.malloc(C.size_t(need + 1))
 	list, bytes := unsafe.Slice((*C.oar_record)(at), len(records)), unsafe.Slice((*byte)(at), need+1)
 	for i, r := range records {
 		list[i] = C.oar_record{key: unsafe.Pointer(&bytes[head]), key_len: C.size_t(len(r.Key)), value_len: C.size_t(len(r.Value))}
-		head += uintptr(copy(bytes[head:], r.Key))
+		head += putWithZero(bytes[head:], r.Key)
 		if r.Value != nil {
 			// An empty value also gets a pointer, because NULL means that the key is deleted.
 			list[i].value = unsafe.Pointer(&bytes[head])
-			head += uintptr(copy(bytes[head:], r.Value))
+			head += putWithZero(bytes[head:], r.Value)
 		}
 	}
 	return (*C.oar_record)(at)

@@ -24,13 +24,25 @@ const keptBufferBytesMax = 4 << 20
 
 const entryBytes = unsafe.Sizeof(C.oar_entry{})
 
-// fill copies the entries into the buffer, and returns their address and total size. The address is valid until the
-// next call.
-func (f *entryBuffer) fill(entries []statemachine.Entry) (at *C.oar_entry, size uintptr) {
+// fill copies the entries into the buffer for a callback, each command with a zero byte after it. The address is valid until
+// the next call.
+func (f *entryBuffer) fill(entries []statemachine.Entry) *C.oar_entry {
+	at, _ := f.layOut(entries, 1)
+	return at
+}
+
+// fillConcatenated is like fill, for a work item. Bindings find its commands by their lengths, so only the last one has a
+// zero byte. The size does not count that byte.
+func (f *entryBuffer) fillConcatenated(entries []statemachine.Entry) (at *C.oar_entry, size uintptr) {
+	return f.layOut(entries, 0)
+}
+
+// layOut copies the entries, and leaves gap bytes after each command.
+func (f *entryBuffer) layOut(entries []statemachine.Entry, gap uintptr) (at *C.oar_entry, size uintptr) {
 	head := uintptr(len(entries)) * entryBytes
-	need := head
+	need := head + 1 - gap
 	for i := range entries {
-		need += uintptr(len(entries[i].Command))
+		need += uintptr(len(entries[i].Command)) + gap
 	}
 	if need > f.size || f.size > keptBufferBytesMax && need <= keptBufferBytesMax {
 		f.free()
@@ -51,10 +63,23 @@ func (f *entryBuffer) fill(entries []statemachine.Entry) (at *C.oar_entry, size 
 		}
 		if len(e.Command) > 0 {
 			list[i].command = unsafe.Pointer(&bytes[head])
-			head += uintptr(copy(bytes[head:], e.Command))
 		}
+		head += putWithZero(bytes[head:], e.Command) - 1 + gap
 	}
-	return (*C.oar_entry)(f.at), need
+	return (*C.oar_entry)(f.at), head
+}
+
+// putWithZero copies b and a zero byte, and returns the number of bytes that it has written. C programs read such bytes
+// as text, with functions that ignore the length (design/bindings.md#callbacks).
+func putWithZero(to, b []byte) uintptr {
+	to[copy(to, b)] = 0
+	return uintptr(len(b)) + 1
+}
+
+// withZero returns a copy of b that is followed by a zero byte.
+func withZero(b []byte) []byte {
+	copied := make([]byte, len(b)+1)
+	return copied[:copy(copied, b)]
 }
 
 func (f *entryBuffer) free() {

@@ -139,7 +139,7 @@ static oar_status take_batch(struct oar_feed_object *f, int64_t timeout, oar_fee
     } else if (f->outage != NULL) { /* Python logs the text after the colon. */
         status = oar_failed(OAR_ERR_TIMEOUT, "timed out waiting for the feed's next batch: %s", f->outage);
     } else {
-        status = oar_failed(OAR_ERR_TIMEOUT, "timed out waiting for the feed's next batch");
+        status = oar_name_timeout(oar_failed(OAR_ERR_TIMEOUT, "timed out waiting for the feed's next batch"), timeout);
     }
     pthread_mutex_unlock(&f->mutex);
     if (status == OAR_OK) OAR_GO(oargo_feed_taken(f->go));

@@ -174,19 +174,22 @@ func (f *feedBinding) deliverSnapshot(ctx context.Context, snapshot feed.Item, f
 	return f.put(ctx, part(C.OAR_ITEM_SNAPSHOT_END, nil), from, chain)
 }
 
-// put copies a batch into one block of C memory, and waits until the application has taken it.
+// put copies a batch into one block of C memory, and waits until the application has taken it. The block has
+// the data twice: concatenated for bindings, which read it at once, and then with zero bytes for the items' pointers.
 func (f *feedBinding) put(ctx context.Context, items []feed.Item, from, chain uint64) error {
 	head := uintptr(len(items)) * unsafe.Sizeof(C.oar_feed_item{})
 	size := head
 	for i := range items {
 		size += uintptr(len(items[i].Command))
 	}
+	second := size
+	need := size + (size - head) + uintptr(len(items))
 	// Use zeroed memory: when Go writes a pointer field, the garbage collector may read the field's old value.
-	block := C.calloc(1, C.size_t(size+1))
+	block := C.calloc(1, C.size_t(need+1))
 	if block == nil {
 		return fmt.Errorf("%w for a batch of %d bytes", errNoMemory, size)
 	}
-	list, data := unsafe.Slice((*C.oar_feed_item)(block), len(items)), unsafe.Slice((*byte)(block), size)
+	list, data := unsafe.Slice((*C.oar_feed_item)(block), len(items)), unsafe.Slice((*byte)(block), need)
 	for i := range items {
 		e := &items[i]
 		list[i] = C.oar_feed_item{
@@ -200,8 +203,9 @@ func (f *feedBinding) put(ctx context.Context, items []feed.Item, from, chain ui
 			list[i].flags |= C.OAR_COMMAND_UNDONE
 		}
 		if len(e.Command) > 0 {
-			list[i].data = unsafe.Pointer(&data[head])
 			head += uintptr(copy(data[head:], e.Command))
+			list[i].data = unsafe.Pointer(&data[second])
+			second += putWithZero(data[second:], e.Command)
 		}
 	}
 	C.oar_feed_put(f.object, (*C.oar_feed_item)(block), C.size_t(len(items)), C.size_t(size), C.uint64_t(from), C.uint64_t(chain))

@@ -48,7 +48,7 @@ oar_status oar_server_open_group(oar_server *server, uint64_t group, const oar_g
 static oar_status close_group(oar_server *server, uint64_t group, bool erase, int64_t timeout) {
     OAR_TRY(oar_check_timeout(timeout));
     if (group <= OAR_GROUP_DEFAULT) return oar_failed(OAR_ERR_ARGUMENT, "the default group runs until the server is closed");
-    return OAR_WITH_STANDALONE(server, OAR_IN_BACKGROUND(oargo_server_close_group(go, group, erase, timeout, &task)));
+    return OAR_WITH_STANDALONE(server, OAR_IN_BACKGROUND_TIMED(oargo_server_close_group(go, group, erase, timeout, &task)));
 }
 
 oar_status oar_server_close_group(oar_server *server, uint64_t group, int64_t timeout) {

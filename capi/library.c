@@ -73,5 +73,5 @@ oar_status oar_shutdown(int64_t timeout) {
     OAR_ENTER();
     OAR_TRY(oar_check_timeout(timeout));
     OAR_TRY(oar_check_may_wait());
-    return OAR_IN_BACKGROUND(oargo_shutdown(timeout, &task));
+    return OAR_IN_BACKGROUND_TIMED(oargo_shutdown(timeout, &task));
 }

@@ -166,11 +166,16 @@ oar_status oar_machine_apply(struct oar_machine *m, const oar_entry *entries, si
     return CALL_WITH_TOPICS("apply", &m->changed, NULL, OAR_WITH_KV(m, true, apply_entries(m, entries, count)));
 }
 
-struct oar_query_outcome oar_machine_query(struct oar_machine *m, const char *query, size_t query_len) {
+struct oar_query_outcome oar_machine_query(struct oar_machine *m, const char *request, size_t query_len) {
     struct oar_query_outcome out = {0};
     struct oar_buf answer = {0};
     char **text = &out.text;
+    char short_query[256];
+    char *query = query_len < sizeof short_query ? short_query : malloc(query_len + 1);
+    if (query == NULL) return (struct oar_query_outcome){.status = OAR_ERR_NO_MEMORY};
+    oar_copy_with_zero(query, request, query_len);
     out.status = CALL_WITH_TOPICS("query", NULL, &out.awaited, OAR_WITH_KV(m, false, m->vtable.query(m->user_data, query, query_len, &answer)));
+    if (query != short_query) free(query);
     if (out.status != OAR_ERR_NOT_YET) oar_bytes_free(&out.awaited);
     if (out.status == OAR_OK) out.answer_len = answer.bytes.len;
     if (out.answer_len > sizeof out.short_answer) {

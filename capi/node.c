@@ -100,13 +100,13 @@ oar_status oar_server_join(oar_server *server, const char *servers, uint32_t fla
     if (flags & ~OAR_JOIN_REPLACE_DISK) return oar_failed(OAR_ERR_FLAGS, "flags (%#x) contains an unknown flag", flags);
     if (servers == NULL || *servers == 0) return oar_failed(OAR_ERR_ARGUMENT, "servers must contain the address of at least one member");
     OAR_TRY(oar_check_timeout(timeout));
-    return OAR_WITH_STANDALONE(server, OAR_IN_BACKGROUND(oargo_server_join(go, (char *)(uintptr_t)servers, flags, timeout, &task)));
+    return OAR_WITH_STANDALONE(server, OAR_IN_BACKGROUND_TIMED(oargo_server_join(go, (char *)(uintptr_t)servers, flags, timeout, &task)));
 }
 
 oar_status oar_server_leave(oar_server *server, int64_t timeout) {
     OAR_ENTER();
     OAR_TRY(oar_check_timeout(timeout));
-    return OAR_WITH_STANDALONE(server, OAR_IN_BACKGROUND(oargo_server_leave(go, timeout, &task)));
+    return OAR_WITH_STANDALONE(server, OAR_IN_BACKGROUND_TIMED(oargo_server_leave(go, timeout, &task)));
 }
 
 /* ---- The server's client ---- */
@@ -142,17 +142,17 @@ oar_status oar_server_wait_leading(oar_server *server, int64_t timeout, uint64_t
     if (term == NULL) return oar_failed(OAR_ERR_ARGUMENT, "term is NULL");
     *term = 0;
     OAR_TRY(oar_check_timeout(timeout));
-    return OAR_WITH_SERVER(server, OAR_IN_BACKGROUND(oargo_server_wait_leading(go, timeout, term, &task)));
+    return OAR_WITH_SERVER(server, OAR_IN_BACKGROUND_TIMED(oargo_server_wait_leading(go, timeout, term, &task)));
 }
 
 oar_status oar_server_wait_deposed(oar_server *server, uint64_t term, int64_t timeout) {
     OAR_ENTER();
     if (term == 0) return oar_failed(OAR_ERR_ARGUMENT, "term is 0: pass the term from oar_server_wait_leading");
     OAR_TRY(oar_check_timeout(timeout));
-    return OAR_WITH_SERVER(server, OAR_IN_BACKGROUND(oargo_server_wait_deposed(go, term, timeout, &task)));
+    return OAR_WITH_SERVER(server, OAR_IN_BACKGROUND_TIMED(oargo_server_wait_deposed(go, term, timeout, &task)));
 }
 
 oar_status oar_client_bootstrap(oar_client *client, int64_t timeout) {
     OAR_ENTER();
-    return OAR_WITH_CLIENT(client, timeout, OAR_IN_BACKGROUND(oargo_client_bootstrap(go, timeout, &task)));
+    return OAR_WITH_CLIENT(client, timeout, OAR_IN_BACKGROUND_TIMED(oargo_client_bootstrap(go, timeout, &task)));
 }

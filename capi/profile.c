@@ -14,7 +14,7 @@ oar_status oar_client_profile(oar_client *client, uint64_t member_id, int64_t ti
     OAR_ENTER();
     if (profile == NULL) return oar_failed(OAR_ERR_ARGUMENT, "profile is NULL");
     *profile = NULL;
-    return OAR_WITH_CLIENT(client, timeout, OAR_IN_BACKGROUND(oargo_client_profile(go, member_id, timeout, profile, &task)));
+    return OAR_WITH_CLIENT(client, timeout, OAR_IN_BACKGROUND_TIMED(oargo_client_profile(go, member_id, timeout, profile, &task)));
 }
 
 const char *oar_profile_tag(const oar_profile *profile, const char *key) {

@@ -180,7 +180,7 @@ func (p *pullHost) newItem(kind C.uint32_t) *C.struct_oar_work_item {
 }
 
 func (p *pullHost) newItemWithEntries(kind C.uint32_t, entries []statemachine.Entry) *C.struct_oar_work_item {
-	at, size := p.entries.fill(entries)
+	at, size := p.entries.fillConcatenated(entries)
 	item := p.newItem(kind)
 	item.work.entries, item.work.entry_count = at, C.size_t(len(entries))
 	item.work.data, item.work.data_len = unsafe.Pointer(at), C.size_t(size)
@@ -225,7 +225,7 @@ func (p *pullHost) runBatch(kind, flags C.uint32_t, entries []statemachine.Entry
 
 func (p *pullHost) query(query []byte) (answer []byte, err error) {
 	item := p.newItem(C.OAR_WORK_QUERY)
-	item.work.data, item.work.data_len = C.CBytes(query), C.size_t(len(query))
+	item.work.data, item.work.data_len = unsafe.Pointer(C.CString(unsafe.String(unsafe.SliceData(query), len(query)))), C.size_t(len(query))
 	defer C.free(item.work.data)
 	_, err = p.submitAndWait(item, func(data []byte) { answer = append([]byte(nil), data...) })
 	return answer, err

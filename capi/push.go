@@ -44,13 +44,19 @@ func takeCallbackError(status C.oar_status, text *C.char) error {
 
 func (p *pushHost) apply(entries []statemachine.Entry, results [][]byte) (int, error) {
 	defer takeChanged(&p.m.changed, &p.topics)
-	at, _ := p.entries.fill(entries)
+	at := p.entries.fill(entries)
 	var text *C.char
 	if err := takeCallbackError(C.oar_machine_apply(p.m, at, C.size_t(len(entries)), &text), text); err != nil {
-		return 0, err
+		return 0, withApplyAdvice(err)
 	}
 	p.takeResults(results)
 	return len(entries), nil
+}
+
+// withApplyAdvice explains a failure of apply to a programmer who only meant to refuse the command, as oar_fail does in query.
+func withApplyAdvice(err error) error {
+	return fmt.Errorf("%w (a failure of apply stops every server that executes the command, also after a restart; to refuse "+
+		"a command, fail in admit, or let apply return a result that says so)", err)
 }
 
 // takeResults copies the results of the last batch out of C memory.
@@ -225,7 +231,7 @@ func (p *pushHost) setVersion(active uint64) error {
 
 func (p *pushHost) migrate(to uint64, entry statemachine.Entry) error {
 	defer takeChanged(&p.m.changed, &p.topics)
-	at, _ := p.entries.fill([]statemachine.Entry{entry})
+	at := p.entries.fill([]statemachine.Entry{entry})
 	var text *C.char
 	return takeCallbackError(C.oar_machine_migrate(p.m, C.uint64_t(to), at, &text), text)
 }
@@ -246,7 +252,7 @@ func (p *pushHost) changeSchema(next []string) error {
 }
 
 func (p *pushHost) admit(commands []statemachine.Entry, reasons [][]byte) error {
-	at, _ := p.entries.fill(commands)
+	at := p.entries.fill(commands)
 	var text *C.char
 	if err := takeCallbackError(C.oar_machine_admit(p.m, at, C.size_t(len(commands)), &text), text); err != nil {
 		return err

@@ -271,7 +271,7 @@ oar_status oar_queue_next(oar_queue *handle, int64_t timeout, oar_completion *co
     update_fd(q);
     pthread_mutex_unlock(&q->mutex);
     oar_handle_leave(handle);
-    return status == OAR_OK ? OAR_OK : oar_failed(status, NULL);
+    return status == OAR_OK ? OAR_OK : oar_name_timeout(oar_failed(status, NULL), timeout);
 }
 
 oar_status oar_queue_close(oar_queue *handle) {

@@ -59,7 +59,7 @@ static oar_status open_set(oar_client *client, const char *name, oar_shard_optio
     struct oar_client_object *c = oar_handle_enter(client, OAR_CLIENT);
     if (c == NULL) return OAR_ERR_HANDLE;
     oar_status status = c->parent != NULL ? oar_failed(OAR_ERR_ARGUMENT, "the client of a shard cannot open a set: use the client of its set")
-                                          : OAR_IN_BACKGROUND(oargo_client_shards(c->go, (char *)(uintptr_t)name, create, timeout, &found, &go, &task));
+                                          : OAR_IN_BACKGROUND_TIMED(oargo_client_shards(c->go, (char *)(uintptr_t)name, create, timeout, &found, &go, &task));
     if (status == OAR_OK) status = keep_set(c, go, &found, shards);
     oar_handle_leave(client);
     return status;
@@ -177,18 +177,18 @@ oar_status oar_client_list_shards_json(oar_client *client, int64_t timeout, char
     OAR_ENTER();
     if (json == NULL) return oar_failed(OAR_ERR_ARGUMENT, "json is NULL");
     *json = NULL;
-    return OAR_WITH_CLIENT(client, timeout, OAR_IN_BACKGROUND(oargo_client_list_shards(go, timeout, json, &task)));
+    return OAR_WITH_CLIENT(client, timeout, OAR_IN_BACKGROUND_TIMED(oargo_client_list_shards(go, timeout, json, &task)));
 }
 
 oar_status oar_client_delete_shards(oar_client *client, const char *name, int64_t timeout) {
     OAR_ENTER();
     if (name == NULL) return oar_failed(OAR_ERR_ARGUMENT, "name is NULL");
-    return OAR_WITH_CLIENT(client, timeout, OAR_IN_BACKGROUND(oargo_client_delete_shards(go, (char *)(uintptr_t)name, timeout, &task)));
+    return OAR_WITH_CLIENT(client, timeout, OAR_IN_BACKGROUND_TIMED(oargo_client_delete_shards(go, (char *)(uintptr_t)name, timeout, &task)));
 }
 
 static oar_status set_draining(oar_client *client, uint64_t server_id, bool draining, int64_t timeout) {
     if (server_id == 0) return oar_failed(OAR_ERR_ARGUMENT, "server_id must not be 0");
-    return OAR_WITH_CLIENT(client, timeout, OAR_IN_BACKGROUND(oargo_client_set_draining(go, server_id, draining, timeout, &task)));
+    return OAR_WITH_CLIENT(client, timeout, OAR_IN_BACKGROUND_TIMED(oargo_client_set_draining(go, server_id, draining, timeout, &task)));
 }
 
 oar_status oar_client_drain(oar_client *client, uint64_t server_id, int64_t timeout) {
@@ -203,5 +203,5 @@ oar_status oar_client_cancel_drain(oar_client *client, uint64_t server_id, int64
 
 oar_status oar_client_balance(oar_client *client, int64_t timeout) {
     OAR_ENTER();
-    return OAR_WITH_CLIENT(client, timeout, OAR_IN_BACKGROUND(oargo_client_balance(go, timeout, &task)));
+    return OAR_WITH_CLIENT(client, timeout, OAR_IN_BACKGROUND_TIMED(oargo_client_balance(go, timeout, &task)));
 }

@@ -115,6 +115,24 @@ oar_status oar_check_timeout(int64_t timeout) {
     return oar_failed(OAR_ERR_ARGUMENT, "invalid timeout %lld: it must be non-negative or OAR_FOREVER", (long long)timeout);
 }
 
+char *oar_text_with_timeout(const char *text, int64_t timeout) {
+    static const char *const units[] = {"ns", "us", "ms", "s"};
+    double length = (double)timeout;
+    size_t unit = 0;
+    for (; length >= 1000 && unit < 3; unit++) length /= 1000;
+    char *longer;
+    return asprintf(&longer, "%s (the timeout was %.4g %s)", text, length, units[unit]) < 0 ? NULL : longer;
+}
+
+oar_status oar_name_timeout(oar_status status, int64_t timeout) {
+    if (status == OAR_OK || timeout <= 0) return status;
+    if (current == NULL || current->detail.status != status || current->detail.cause != OAR_ERR_TIMEOUT) return status;
+    char *text = oar_text_with_timeout(oar_last_error(), timeout);
+    if (text != NULL) store_string(&current->text, &current->text_cap, text, strlen(text));
+    free(text);
+    return status;
+}
+
 void oar_callback_enter(void) {
     struct oar_thread *t = oar_current_thread();
     /* Without memory for the thread's state, the library only loses its detection of calls that would deadlock. */

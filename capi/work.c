@@ -214,7 +214,7 @@ static oar_status wait_for_item(struct oar_work_queue *q, uint32_t kinds, int64_
         work->kind = OAR_WORK_CLOSED;
         return OAR_OK;
     }
-    if (item == NULL) return oar_failed(OAR_ERR_TIMEOUT, "timed out waiting for work");
+    if (item == NULL) return oar_name_timeout(oar_failed(OAR_ERR_TIMEOUT, "timed out waiting for work"), timeout);
     oar_callback_enter();
     return OAR_OK;
 }

@@ -9,8 +9,10 @@ from markup import code, prose
 HEADER = Path("bindings/c/include/oarlock.h")
 COMMENT = re.compile(r"/\*.*?\*/", re.DOTALL)
 DECLARED = re.compile(
-    r"^(?:#define |enum | +X\(|typedef \w+ \(\*|typedef \w+ |OAR_API [^(]*?)((?:oar|OAR)_\w*[^\W_])\b(?! +\**oar_\w+\()", re.MULTILINE
+    r"^(?:#define |enum | +X\(|typedef \w+ \(\*|typedef \w+ |OAR_API\w* [^(]*?)((?:oar|OAR)_\w*[^\W_])\b(?! +\**oar_\w+\()", re.MULTILINE
 )
+EXPORTED = re.compile(r"(OAR_API\w* )([^;]*;)")
+PART = re.compile(r"/\* ==== .*\n")
 # An entry begins with a comment in the first column, or after a blank line outside a struct.
 ENTRY_START = re.compile(r"\n\n+(?=\S)|\n(?=/\*)")
 
@@ -38,12 +40,12 @@ def entry(text: str) -> Iterator[str]:
     if comment:
         yield comment_text(comment[0])
     if declarations:
-        yield code("c", declarations.replace("OAR_API ", "").replace(",\n" + " " * len("OAR_API "), ",\n"))
+        yield code("c", EXPORTED.sub(lambda found: found[2].replace(",\n" + " " * len(found[1]), ",\n"), declarations))
 
 
 def generate() -> Iterator[str]:
     """Yields the Markdown blocks of the header, in its own order."""
-    text = HEADER.read_text().rpartition("#ifdef __cplusplus")[0]
+    text = PART.sub("", HEADER.read_text()).rpartition("#ifdef __cplusplus")[0]
     preamble, *sections = re.split(r"(?m)^/\* ---- ", text)
     yield "## General rules"
     yield comment_text(COMMENT.findall(preamble)[0])

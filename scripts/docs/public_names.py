@@ -23,7 +23,7 @@ def c() -> set[str]:
     """Takes the names that the preprocessor sees, and those that the library exports. Private names end in "_"."""
     text = output("gcc", "-E", "-dD", "bindings/c/include/oarlock.h")
     text += output("nm", "-D", "--defined-only", "build/lib/liboarlock.so.1")
-    return {name for name in re.findall(r"\b(?:oar_|OAR_[A-Z])\w+", text) if not name.endswith("_")} - {"OAR_API"}
+    return {name for name in re.findall(r"\b(?:oar_|OAR_[A-Z])\w+", text) if not name.endswith("_")} - {"OAR_API", "OAR_API_CHECKED"}
 
 
 def members(kind: type) -> set[str]:

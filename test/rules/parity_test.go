@@ -128,7 +128,7 @@ func readFiles(t *testing.T, pattern string) string {
 
 var (
 	cWord       = regexp.MustCompile(`\b(?:oar|OAR)_[A-Za-z0-9_]+`)
-	cFunction   = regexp.MustCompile(`(?m)^OAR_API [^;(]*?\b(oar_[a-z0-9_]+)\(`)
+	cFunction   = regexp.MustCompile(`(?m)^OAR_API\w* [^;(]*?\b(oar_[a-z0-9_]+)\(`)
 	pythonNames = regexp.MustCompile(`"([A-Za-z_]+)"`)
 )
 

@@ -45,6 +45,7 @@ static oar_status ledger_restore(void *at, oar_reader *reader) {
 static void store_record(struct ledger *l, const oar_record *r) {
     size_t i = 0;
     while (i < l->count && (l->kept[i].key_len != r->key_len || memcmp(l->kept[i].key, r->key, r->key_len) != 0)) i++;
+    CHECK(((const char *)r->key)[r->key_len] == 0);
     if (r->value == NULL) {
         if (i < l->count) l->kept[i] = l->kept[--l->count];
         return;
@@ -218,6 +219,45 @@ static void undeclared_persistence_stops_the_server(void) {
     OK(oar_config_free(config));
 }
 
+static unsigned char stray; /* stands for the bytes that a struct inherits from the stack */
+static int stray_warnings;
+
+static oar_status apply_with_stray_bytes(void *at, const oar_entry *entry, size_t one, oar_results *results) {
+    struct ledger *l = at;
+    l->sum += (long)entry->command_len;
+    OK(oar_results_append(results, &l->sum, sizeof l->sum));
+    return (void)one, oar_results_append(results, &stray, 1);
+}
+static void count_stray_warnings(void *unused, const oar_log_record *record) {
+    (void)unused;
+    if (strstr(record->text, "padding") != NULL) ADD(stray_warnings);
+}
+
+static void stray_bytes_in_results_stop_only_a_machine_that_did_not_start_empty(void) {
+    oar_state_machine v = ledger_callbacks(false);
+    oar_config *config = cluster_config(1, false);
+    oar_server_options options = {.struct_size = sizeof options, .machine = &v, .machine_user_data = &ledger, .log = count_stray_warnings};
+    v.apply = apply_with_stray_bytes;
+    for (int run = 0; run < 5; run++) {
+        oar_server *server;
+        const bool starts_empty = run < 4;
+        if (starts_empty) memset(&ledger, 0, sizeof ledger);
+        stray = (unsigned char)run;
+        OK(oar_server_open(config, 1, &options, &server));
+        OK(oar_server_start(server));
+        if (starts_empty) {
+            OK(oar_server_wait_ready(server, WAIT_MAX));
+            OK(oar_propose(server, NULL, "x", 1, WAIT_MAX, NULL, NULL));
+            CHECK(ledger.sum == run + 1);
+            EVENTUALLY(GET(stray_warnings) == run);
+        } else {
+            FAILS_WITH(oar_server_wait_stopped(server, WAIT_MAX), OAR_ERR_FENCED, "padding");
+        }
+        OK(oar_server_free(server));
+    }
+    OK(oar_config_free(config));
+}
+
 /* Runs a server whose results are all larger by `more`. `stops` says whether the server must detect that. */
 static void run_with(oar_config *config, long more, bool stops) {
     oar_state_machine v = ledger_callbacks(false);
@@ -359,6 +399,7 @@ const struct test durable_tests[] = {
     TEST(durable, durable_machine_resumes_after_restart),
     TEST(durable, durable_machine_stores_what_it_caught_up),
     TEST(durable, undeclared_persistence_stops_the_server),
+    TEST(durable, stray_bytes_in_results_stop_only_a_machine_that_did_not_start_empty),
     TEST(durable, new_program_version_may_change_results),
     TEST(durable, new_executable_may_change_results),
     TEST(durable, machine_that_syncs_is_not_copied_and_never_starts_empty),

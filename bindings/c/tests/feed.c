@@ -64,7 +64,7 @@ static void feed_delivers_each_executed_command_once(void) {
         oar_feed *feed = open_feed(0, 0, 0, remote);
         oar_feed_item item = next_item(feed);
         CHECK(item.kind == OAR_ITEM_COMMAND && item.index == first && item.term > 0 && item.data_len == 3 && memcmp(item.data, "one", 3) == 0);
-        CHECK(item.data == batch.items + batch.count && batch.bytes >= batch.count * sizeof item + 3);
+        CHECK(memcmp(item.data, batch.items + batch.count, item.data_len) == 0 && batch.bytes >= batch.count * sizeof item + 3);
         item = next_item(feed);
         CHECK(item.index == second && item.data == NULL && item.data_len == 0);
         OK(oar_feed_free(feed));

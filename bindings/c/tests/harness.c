@@ -119,7 +119,7 @@ int gate_inside(struct gate *gate) {
 
 static const struct test *const areas[] = {
     arguments_tests, structs_tests, errors_tests, config_tests, single_tests, sessions_tests, three_servers_tests, async_tests, event_loops_tests, calls_tests,
-    machine_tests, hung_tests, deadlock_tests, signals_tests, durable_tests, events_tests, pull_tests, closing_tests,
+    machine_tests, habits_tests, hung_tests, deadlock_tests, signals_tests, durable_tests, events_tests, pull_tests, closing_tests,
     fork_tests, damage_tests, cluster_tests, members_tests, reads_tests, check_tests, leaks_tests, backup_tests,
     groups_tests, database_tests, network_tests, node_tests, upgrades_tests, waiting_tests, feed_tests, moving_in_tests,
     shards_tests, kv_tests, empty_buffers_tests,

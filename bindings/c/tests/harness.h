@@ -48,6 +48,7 @@ AREA(events);
 AREA(feed);
 AREA(fork);
 AREA(groups);
+AREA(habits);
 AREA(hung);
 AREA(kv);
 AREA(leaks);

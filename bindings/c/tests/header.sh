@@ -26,6 +26,17 @@ dialects clang c c89 c99 c11 c17 c2x
 dialects g++ c++ c++98 c++11 c++14 c++17 c++20
 dialects clang++ c++ c++98 c++11 c++14 c++17 c++20
 
+ignores() { # ignores COMPILER LANGUAGE CAST: compiles a proposal whose status is ignored
+	printf '#include <oarlock.h>\nvoid f(oar_client *c) { %s oar_client_propose(c, 0, "", 0, 0, 0, 0); }\n' "$3" |
+		"$1" -x "$2" -Werror -Ibindings/c/include -c -o "$work/ignores.o" - 2>"$work/ignores.txt"
+}
+for pair in gcc:c clang:c g++:c++ clang++:c++; do
+	command -v "${pair%:*}" >/dev/null 2>&1 || continue
+	[ "$pair" != gcc:c ] || [ "$(gcc -dumpversion | cut -d. -f1)" -ge 11 ] || continue
+	ignores "${pair%:*}" "${pair#*:}" '(void)' || fail "${pair%:*} warns about a status that is cast to void"
+	! ignores "${pair%:*}" "${pair#*:}" '' || fail "${pair%:*} does not warn about an ignored status"
+done
+
 snippet() { # snippet COMPILER FENCE LANGUAGE PAGE: compiles that block of the page
 	command -v "$1" >/dev/null 2>&1 || return 0
 	awk -v "fence=\`\`\`$2" '$0 == fence { on = 1; next } /^```$/ { on = 0 } on' "$4" >"$work/snippet"
@@ -41,7 +52,7 @@ if command -v g++ >/dev/null 2>&1; then
 fi
 
 # The library, the archive and the linker's version script must list exactly the functions of the header.
-tr '\n' ' ' <bindings/c/include/oarlock.h | sed 's/;/;\n/g' | sed -n 's/.*OAR_API \([^(]*[ *]\)\(oar_[a-z_]*\)(.*/\2/p' | sort >"$work/declared"
+tr '\n' ' ' <bindings/c/include/oarlock.h | sed 's/;/;\n/g' | sed -n 's/.*OAR_API[_A-Z]* \([^(]*[ *]\)\(oar_[a-z_]*\)(.*/\2/p' | sort >"$work/declared"
 [ "$(wc -l <"$work/declared")" -gt 70 ] || fail "the functions of the header were not found"
 same() { # same WHERE FILE
 	diff "$work/declared" "$2" >"$work/difference" && return
@@ -59,7 +70,7 @@ printf 'exports: %s functions\n' "$(wc -l <"$work/declared")"
 
 # An application's signal handler must not run on a goroutine's stack, so C may call Go only through the macros of
 # internal.h.
-grep -n 'oargo_[a-z_]*(' capi/*.c | grep -v 'OAR_GO(oargo_\|OAR_GO_IN_CALLBACK([^,]*, oargo_\|OAR_IN_BACKGROUND(oargo_' && fail "these lines call Go without OAR_GO or OAR_IN_BACKGROUND"
+grep -n 'oargo_[a-z_]*(' capi/*.c | grep -v 'OAR_GO(oargo_\|OAR_GO_IN_CALLBACK([^,]*, oargo_\|OAR_IN_BACKGROUND\(_TIMED\)\?(oargo_' && fail "these lines call Go without OAR_GO or OAR_IN_BACKGROUND"
 echo "calls into Go: ok"
 
 gcc -std=gnu99 -Wall -Wextra -Werror -Ibindings/c/include bindings/c/tests/programs/loads.c -lpthread -ldl -o "$work/loads" || exit 1

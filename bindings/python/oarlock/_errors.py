@@ -557,4 +557,5 @@ def translate_advice(text: str) -> str:
 def error_from_failure(failure: Failure) -> Error:
     """Returns the exception for a failure reported by the library."""
     kind = BY_CAUSE.get((failure.status, failure.cause)) or BY_STATUS.get(failure.status, Error)
-    return kind(translate_advice(failure.text), failure)
+    text = failure.text.partition(" (the timeout was ")[0]  # The package waits in intervals, so that length is not the caller's.
+    return kind(translate_advice(text), failure)

@@ -32,7 +32,7 @@ def _type_of(declaration: str) -> str:
 def prototypes() -> dict[str, Prototype]:
     """Returns the prototype of every exported function."""
     found = {}
-    for result, name, arguments in re.findall(r"OAR_API\s+([\w\s]*?[\s*]+)(oar_\w+)\(([^)]*)\);", _header_without_comments()):
+    for result, name, arguments in re.findall(r"(?m)^OAR_API(?:_CHECKED)?\s+([\w\s]*?[\s*]+)(oar_\w+)\(([^)]*)\);", _header_without_comments()):
         listed = [] if arguments.strip() == "void" else [_type_of(a) for a in arguments.split(",")]
         found[name] = Prototype(_type_of(result + " x"), listed)
     return found
