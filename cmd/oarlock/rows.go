@@ -42,6 +42,8 @@ func newRows() *cobra.Command {
 			"  oarlock rows Visits --from '[\"ada\", \"2031-02-03\"]' --to bob\n\n" +
 			"Write a key as plain text, or in JSON as the command prints it. You may leave out its last parts. Write --\n" +
 			"before a KEY that begins with a dash and is not a number.\n\n" +
+			"For a UUID or another key of a fixed size, --prefix takes hexadecimal digits. Write text that looks like\n" +
+			"such digits as '{\"text\": \"CA\"}'.\n\n" +
 			"With --shards, the command asks every shard of the set, and each row names its shard.\n\n" +
 			"With --follow, the command prints {\"reset\": true}, all selected rows, and {\"listed\": true}. It then prints\n" +
 			"each change with the index of its entry, until you interrupt it. It begins again with a reset after a rollback or\n" +

@@ -9,6 +9,7 @@ import random
 import re
 import subprocess
 import time
+import unicodedata
 import uuid
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
@@ -90,7 +91,9 @@ def expected(value: Any) -> Any:
     if isinstance(value, str) and "\ud800" in value:
         value = value.encode("utf-8", "surrogatepass")
     if isinstance(value, bytes):
-        return {"hex": value.hex()}
+        text = value.decode(errors="surrogateescape")
+        is_plain = text != "" and all(c in "\n\r\t" or unicodedata.category(c) not in ("Cc", "Cs") for c in text)
+        return {"hex": value.hex(), **({"text": text} if is_plain else {})}
     if isinstance(value, datetime.datetime):
         return value.replace(tzinfo=None).isoformat(timespec="microseconds").rstrip("0").rstrip(".") + "Z"
     if isinstance(value, (uuid.UUID, datetime.date)):

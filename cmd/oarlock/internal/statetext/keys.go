@@ -28,8 +28,17 @@ type keyPart struct {
 	read   func(s style, key []byte) (text string, rest []byte, err error)
 	encode func(word string) (part []byte, ok bool)
 	// encodePrefix encodes the beginning of a string or of bytes. It is nil for other types.
-	encodePrefix func(word string) []byte
+	encodePrefix func(word keyWord) (part span, ok bool)
 }
+
+// A keyWord is one part of a key as the user has typed it.
+type keyWord struct {
+	text    string
+	isBytes bool // it was written as an object, so text has the bytes themselves
+}
+
+// A span has the keys that begin with first, with last, or with anything between them.
+type span struct{ first, last []byte }
 
 // readKey returns the texts of a key's parts, and the bytes after them.
 func readKey(s style, key []byte, parts []keyPart) (texts []string, rest []byte, err error) {
@@ -78,8 +87,11 @@ func escapedPart(text func(s style, part []byte) string) keyPart {
 			}
 			return text(s, bytes.ReplaceAll(part, []byte("\x00\xff"), []byte("\x00"))), rest, nil
 		},
-		encode:       func(word string) ([]byte, bool) { return encode(word), true },
-		encodePrefix: func(word string) []byte { return rows.OpenString(encode(word)) },
+		encode: func(word string) ([]byte, bool) { return encode(word), true },
+		encodePrefix: func(word keyWord) (span, bool) {
+			prefix := rows.OpenString(encode(word.text))
+			return span{prefix, prefix}, true
+		},
 	}
 }
 
@@ -92,6 +104,26 @@ func encodeBytes(size int) func(word string) ([]byte, bool) {
 		part, err := hex.DecodeString(strings.ReplaceAll(word, "-", ""))
 		return part, err == nil && len(part) == size
 	}
+}
+
+// bytesPart returns the part for a fixed number of bytes. A prefix is hexadecimal, and may end within a byte. With takesText, a
+// prefix that has other characters stands for its own bytes.
+func bytesPart(wanted string, size int, takesText bool, text func(s style, part []byte) string) keyPart {
+	part := fixedPart(wanted, size, text, encodeBytes(size))
+	part.encodePrefix = func(word keyWord) (span, bool) {
+		digits := strings.ReplaceAll(word.text, "-", "")
+		padding := len(digits) % 2
+		first, err := hex.DecodeString(digits + "0"[:padding])
+		if isText := err != nil || digits == "" && word.text != ""; word.isBytes || isText {
+			return span{[]byte(word.text), []byte(word.text)}, len(word.text) <= size && (word.isBytes || takesText)
+		}
+		last := bytes.Clone(first)
+		if padding == 1 {
+			last[len(last)-1] |= 0x0f
+		}
+		return span{first, last}, len(first) <= size
+	}
+	return part
 }
 
 const wantedTime = "a time such as 2031-02-03T04:05:06Z"
@@ -121,8 +153,7 @@ func goKeyParts(description string) (parts []keyPart, err error) {
 		case strings.HasPrefix(name, "uint"):
 			part = goPart("an integer without a sign", plainText, func(word string) (uint64, error) { return strconv.ParseUint(word, 10, 64) })
 		case element == "byte" && err == nil && size >= 0:
-			part = fixedPart(fmt.Sprintf("%d bytes in hexadecimal", size), size, style.bytes, encodeBytes(size))
-			part.encodePrefix = func(word string) []byte { return []byte(word[:min(len(word), size)]) }
+			part = bytesPart(fmt.Sprintf("%d bytes in hexadecimal", size), size, true, style.bytes)
 		default:
 			return nil, unknownTypeError(name)
 		}
@@ -182,9 +213,9 @@ var pythonParts = map[string]keyPart{
 		t, err := parseTime(word)
 		return big.NewInt(t.UnixMicro()), err == nil && t.Equal(time.UnixMicro(t.UnixMicro()))
 	}),
-	"UUID": fixedPart("a UUID", uuidBytes, func(s style, b []byte) string {
+	"UUID": bytesPart("a UUID", uuidBytes, false, func(s style, b []byte) string {
 		return s.word(fmt.Sprintf("%x-%x-%x-%x-%x", b[:4], b[4:6], b[6:8], b[8:10], b[10:]))
-	}, encodeBytes(uuidBytes)),
+	}),
 }
 
 // The first byte of a Python int has its sign and its size.

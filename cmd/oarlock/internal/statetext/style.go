@@ -1,10 +1,12 @@
 package statetext
 
 import (
+	"bytes"
 	"fmt"
 	"math"
 	"strconv"
 	"strings"
+	"unicode"
 	"unicode/utf16"
 	"unicode/utf8"
 )
@@ -26,10 +28,18 @@ func (s style) text(data []byte) string {
 }
 
 func (s style) bytes(data []byte) string {
-	if s.isJSON {
-		return fmt.Sprintf(`{"hex": "%x"}`, data)
+	switch {
+	case !s.isJSON:
+		return "b" + stringText(data)
+	case isPlainText(data): // The text lets grep find the row.
+		return fmt.Sprintf(`{"hex": "%x", "text": %s}`, data, quoteJSON(string(data)))
 	}
-	return "b" + stringText(data)
+	return fmt.Sprintf(`{"hex": "%x"}`, data)
+}
+
+func isPlainText(data []byte) bool {
+	isBinary := func(r rune) bool { return unicode.IsControl(r) && r != '\n' && r != '\r' && r != '\t' }
+	return len(data) > 0 && utf8.Valid(data) && !bytes.ContainsFunc(data, isBinary)
 }
 
 // word returns a value for which JSON has only strings, such as a date.

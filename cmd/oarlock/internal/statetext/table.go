@@ -101,25 +101,31 @@ func (t *Table) EncodeKey(words ...string) (key []byte, isWhole bool, err error)
 	return key, len(parts) == len(t.key), err
 }
 
-// EncodePrefix is like EncodeKey, but the last of the given parts may be the beginning of a string or of bytes.
-func (t *Table) EncodePrefix(word string) ([]byte, error) {
+// EncodePrefix is like EncodeKey, but the last of the given parts may be the beginning of a string or of bytes. The matching keys
+// begin with first, with last, or with anything between them. The two differ if the word ends within a byte.
+func (t *Table) EncodePrefix(word string) (first, last []byte, err error) {
 	parts, err := t.splitKey([]string{word})
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	last := len(parts) - 1
-	if last < 0 || t.key[last].encodePrefix == nil {
-		return t.encodeParts(parts)
+	end := len(parts) - 1
+	if end < 0 || t.key[end].encodePrefix == nil {
+		key, err := t.encodeParts(parts)
+		return key, key, err
 	}
-	key, err := t.encodeParts(parts[:last])
-	return append(key, t.key[last].encodePrefix(parts[last])...), err
+	part, ok := t.key[end].encodePrefix(parts[end])
+	if !ok {
+		return nil, nil, fmt.Errorf("%q is not the beginning of %s, which the table has in part %d of its keys", parts[end].text, t.key[end].wanted, end+1)
+	}
+	key, err := t.encodeParts(parts[:end])
+	return slices.Concat(key, part.first), slices.Concat(key, part.last), err
 }
 
-func (t *Table) encodeParts(parts []string) (key []byte, err error) {
+func (t *Table) encodeParts(parts []keyWord) (key []byte, err error) {
 	for i, word := range parts {
-		encoded, ok := t.key[i].encode(word)
+		encoded, ok := t.key[i].encode(word.text)
 		if !ok {
-			return nil, fmt.Errorf("%q is not %s, which the table has in part %d of its keys", word, t.key[i].wanted, i+1)
+			return nil, fmt.Errorf("%q is not %s, which the table has in part %d of its keys", word.text, t.key[i].wanted, i+1)
 		}
 		key = append(key, encoded...)
 	}
@@ -127,7 +133,7 @@ func (t *Table) encodeParts(parts []string) (key []byte, err error) {
 }
 
 // splitKey returns the plain text of each part in the words.
-func (t *Table) splitKey(words []string) (parts []string, err error) {
+func (t *Table) splitKey(words []string) (parts []keyWord, err error) {
 	for _, word := range words {
 		var elements []json.RawMessage
 		if isArray := len(t.key) != 1 && strings.HasPrefix(word, "[") && json.Unmarshal([]byte(word), &elements) == nil; !isArray {
@@ -144,17 +150,22 @@ func (t *Table) splitKey(words []string) (parts []string, err error) {
 }
 
 // plainPart returns the content of a string or of bytes in JSON, and any other word as it is.
-func plainPart(word []byte) string {
+func plainPart(word []byte) keyWord {
 	var text string
 	if bytes.HasPrefix(word, []byte(`"`)) && json.Unmarshal(word, &text) == nil {
-		return text
+		return keyWord{text: text}
 	}
 	var object map[string]string
-	if json.Unmarshal(word, &object) == nil && len(object) == 1 {
-		digits, found := object["hex"]
-		if data, err := hex.DecodeString(digits); found && err == nil {
-			return string(data)
+	if json.Unmarshal(word, &object) == nil {
+		digits, hasDigits := object["hex"]
+		text, hasText := object["text"]
+		data, err := hex.DecodeString(digits)
+		switch {
+		case hasDigits && err == nil && (len(object) == 1 || len(object) == 2 && hasText && text == string(data)):
+			return keyWord{string(data), true}
+		case hasText && len(object) == 1:
+			return keyWord{text, true}
 		}
 	}
-	return string(word)
+	return keyWord{text: string(word)}
 }

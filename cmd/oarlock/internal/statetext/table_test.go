@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"math"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -24,6 +25,8 @@ import (
 	"github.com/oarlock/oarlock/test/messages/pb"
 )
 
+var plainBytes = regexp.MustCompile(`^[\P{Cc}\n\r\t]+$`)
+
 // expectedJSON describes a value of the generator without its encoding.
 func expectedJSON(v reflect.Value) string {
 	marshal := func(value any) string {
@@ -40,6 +43,9 @@ func expectedJSON(v reflect.Value) string {
 	case slog.Level:
 		return marshal(value)
 	case []byte, [2]byte:
+		if text := fmt.Sprintf("%s", value); utf8.ValidString(text) && plainBytes.MatchString(text) {
+			return fmt.Sprintf(`{"hex": "%x", "text": %s}`, value, quoteJSON(text))
+		}
 		return fmt.Sprintf(`{"hex": "%x"}`, value)
 	case string:
 		if !utf8.ValidString(value) {

@@ -26,26 +26,23 @@ func (s Selection) Narrow(t *statetext.Table, r *wire.RowsRequest) (isOneKey boo
 	if err != nil {
 		return false, err
 	}
-	keepPrefix(r, key)
-	encode := func(word string) ([]byte, error) {
-		key, _, err := t.EncodeKey(word)
-		return key, err
+	keepPrefixes(r, key, key)
+	if s.Prefix != nil {
+		first, last, err := t.EncodePrefix(*s.Prefix)
+		if err != nil {
+			return false, fmt.Errorf("--prefix: %w", err)
+		}
+		keepPrefixes(r, first, last)
 	}
 	for _, bound := range []struct {
-		flag   string
-		word   *string
-		encode func(string) ([]byte, error)
-		keep   func(*wire.RowsRequest, []byte)
-	}{
-		{"--prefix", s.Prefix, t.EncodePrefix, keepPrefix},
-		{"--from", s.From, encode, keepFrom},
-		{"--after", s.After, encode, keepAfter},
-		{"--to", s.To, encode, keepBefore},
-	} {
+		flag string
+		word *string
+		keep func(*wire.RowsRequest, []byte)
+	}{{"--from", s.From, keepFrom}, {"--after", s.After, keepAfter}, {"--to", s.To, keepBefore}} {
 		if bound.word == nil {
 			continue
 		}
-		key, err := bound.encode(*bound.word)
+		key, _, err := t.EncodeKey(*bound.word)
 		if err != nil {
 			return false, fmt.Errorf("%s: %w", bound.flag, err)
 		}
@@ -68,9 +65,10 @@ func keepBefore(r *wire.RowsRequest, key []byte) {
 	}
 }
 
-func keepPrefix(r *wire.RowsRequest, prefix []byte) {
-	keepFrom(r, prefix)
-	if end := rows.After(prefix); end != nil {
+// keepPrefixes keeps the keys that begin with first, with last, or with anything between them.
+func keepPrefixes(r *wire.RowsRequest, first, last []byte) {
+	keepFrom(r, first)
+	if end := rows.After(last); end != nil {
 		keepBefore(r, end)
 	}
 }
