@@ -23,8 +23,11 @@ var tableDocs = map[string]string{
 	"metrics":   "Anyone who can connect to the port can read the cluster's addresses, errors and metrics, but not its data.",
 	"snapshots": "",
 	"archive":   "`oarlock archive` also uses these keys, except `directory`, unless its flags override them.",
-	"limits": "Changing these settings has no effect on an existing cluster. They are fixed at bootstrap, and taken from the initial\n" +
-		"member with the lowest id.",
+	"limits": "A new cluster takes these settings from the initial member with the lowest id. To raise a limit later, set it on every\n" +
+		"server, and restart them one at a time. It takes effect when all members have it, unless upgrades are\n" +
+		"[held](../build/releases.md). Until then, `oarlock status` says what it waits for.\n\n" +
+		"A limit cannot be lowered. Without its key, a server uses the cluster's value. Keep the key if you use shards, because a new\n" +
+		"shard begins with the settings of its servers.",
 	"sizes": "These settings limit the sizes of messages and queues. When a queue is full, the server refuses new requests as *busy*;\n" +
 		"it never drops a request that it has accepted. Some limits apply per Raft group; most applications have only one group.\n\n" +
 		"The limits must satisfy `command_bytes_max` < `block_bytes_max` < `frame_bytes_max` <= `inflight_bytes_max` <=\n" +

@@ -186,8 +186,8 @@ func describeGuardIndex(from Index) string {
 	return fmt.Sprintf("that of entry %d", from)
 }
 
-// GroupLimits are limits that affect the results of commands, so they must be the same on every replica. They are set
-// at bootstrap and included in snapshots. The Node only stores and forwards them.
+// GroupLimits are limits that affect the results of commands, so they must be the same on every replica. Snapshots
+// include those of the bootstrap, even if later entries have raised them. The Node only stores and forwards them.
 type GroupLimits struct {
 	SessionsMax        uint32 // open sessions; a new one replaces the least recently used one
 	SessionResultsMax  uint32 // results kept for one session
@@ -196,7 +196,7 @@ type GroupLimits struct {
 	ResultBytesMax     uint32 // a longer result of Apply is replaced by the "too large" error
 }
 
-// Birth is the bootstrap record of a group: its first membership, with the store of each voter, and its fixed limits. A
+// Birth is the bootstrap record of a group: its first membership, with the store of each voter, and its first limits. A
 // store saves only one for each group. Until every voter has confirmed the same record, no server starts an election or
 // grants a vote. So erased and newly formatted servers, however many, cannot elect a leader with an empty log.
 type Birth struct {

@@ -136,9 +136,10 @@ type GroupOptions struct {
 	// an existing group, and on an initial voter whose disk was replaced: a server with this list waits to bootstrap
 	// the group, and refuses to be added to it. Config.GroupOptions in package config omits the list on such servers.
 	Founders []raft.Member
-	// Limits sets the session and result limits of a new group. All servers adopt the limits configured on the initial
-	// voter with the lowest id. By default, a group allows 10,000 sessions and results of up to 2 MiB. Each session
-	// caches up to 256 results totalling 32 MiB, and expires after 1 h without use.
+	// Limits sets the session and result limits. A new group takes those of the initial voter with the lowest id. By
+	// default, it allows 10,000 sessions and results of up to 2 MiB. Each session caches up to 256 results totalling 32 MiB,
+	// and expires after 1 h without use. In an existing group, a limit rises once all full members set a higher value, unless
+	// upgrades are held. It never falls, and a zero field keeps the group's value.
 	Limits raft.GroupLimits
 	// InternalKeepsLevel is for oarlock's own tests of lower levels: the group rises only on request. To keep the level of
 	// your group, use UpgradeHold.

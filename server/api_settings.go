@@ -91,6 +91,7 @@ func (s *Server) compareSettings(leader raft.ServerID, own, theirs map[string]st
 	for _, key := range slices.Sorted(maps.Keys(own)) {
 		switch value, known := theirs[key]; {
 		case !known || value == own[key]:
+		case strings.HasPrefix(key, "limits."): // An absent key is no difference, and each group notes the others itself.
 		case key == revokedKey:
 			revoked = fmt.Errorf("the revocations differ from those of server %d (here %s, there %s), so a server's revoked key "+
 				"may still open another server; merge the servers' .revoked files, and copy the result to every server", leader, own[key], value)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/internal/restore"
@@ -58,7 +59,7 @@ func (p placement) SeedAbove(ctx context.Context, g GroupOptions, address string
 		if from != 0 {
 			return w.WriteCopy(ctx, s.options.Log, from)
 		}
-		return w.WriteEmpty(g.Limits, time, above)
+		return w.WriteEmpty(apply.LimitsOfNewGroup(g.Limits), time, above)
 	})
 }
 

@@ -43,13 +43,23 @@ type entryView struct {
 }
 
 type rulesView struct {
-	Finalized    bool     `json:"finalized"`
-	Held         bool     `json:"held"`
-	Version      uint64   `json:"version"`
-	Schema       []string `json:"schema"`
-	Catalog      string   `json:"catalog,omitempty"` // "starting" or "active"
-	Level        uint64   `json:"level"`
-	InitialState []byte   `json:"initial_state,omitempty"`
+	Finalized    bool        `json:"finalized"`
+	Held         bool        `json:"held"`
+	Version      uint64      `json:"version"`
+	Schema       []string    `json:"schema"`
+	Catalog      string      `json:"catalog,omitempty"` // "starting" or "active"
+	Level        uint64      `json:"level"`
+	InitialState []byte      `json:"initial_state,omitempty"`
+	RaisedLimits *limitsView `json:"raised_limits,omitempty"`
+}
+
+// limitsView has the fields of raft.GroupLimits.
+type limitsView struct {
+	SessionsMax        uint32 `json:"sessions_max,omitempty"`
+	SessionResultsMax  uint32 `json:"session_results_max,omitempty"`
+	SessionResultBytes uint32 `json:"session_result_bytes,omitempty"`
+	SessionExpiryNanos int64  `json:"session_expiry_nanos,omitempty"`
+	ResultBytesMax     uint32 `json:"result_bytes_max,omitempty"`
 }
 
 type entryMember struct {
@@ -112,6 +122,9 @@ func (e *entryView) decodeBody(kind raft.Kind, index raft.Index, body []byte) er
 		rules, initialState, err := wire.DecodeUpgrade(body)
 		e.Rules = &rulesView{Finalized: rules.Finalized(), Held: rules.Held, Version: rules.Version, Schema: rules.Schema}
 		e.Rules.Level, e.Rules.InitialState = rules.Level, initialState
+		if raised := limitsView(rules.Raised); raised != (limitsView{}) {
+			e.Rules.RaisedLimits = &raised
+		}
 		if rules.Catalog.Active {
 			e.Rules.Catalog = "active"
 		} else if !rules.Catalog.IsZero() {

@@ -105,7 +105,7 @@ func (a *Applier) adoptWithoutLog(limits raft.GroupLimits) error {
 	case stored == nil:
 		return nil
 	}
-	a.sessions.limits = LimitsWithDefaults(limits)
+	a.setFirstLimits(limits)
 	return s.adoptStoredState(stored)
 }
 

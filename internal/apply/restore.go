@@ -225,7 +225,7 @@ func (a *Applier) adoptSnapshot(meta raft.SnapshotMeta, at wire.Applied, images 
 	a.restoreTrust(at.Trust, meta.Index)
 	a.setUpload(wire.Upload{})
 	a.awaitsRestore, a.keptFor = false, raft.SnapshotMeta{}
-	a.sessions.limits = LimitsWithDefaults(meta.Limits)
+	a.setFirstLimits(meta.Limits)
 	a.sessions.restore(images)
 	a.index, a.term, a.clusterTime, a.chain = meta.Index, meta.Term, meta.Time, meta.Chain
 	a.membership = raft.MembershipAt{Index: meta.MembershipIndex, Membership: meta.Membership}
@@ -320,7 +320,7 @@ func (s *startup) adoptStoredState(stored *storedState) error {
 	a.touched.Store(true)
 	a.initFromBootstrap(s.Bootstrap)
 	if !s.Snapshot.IsZero() {
-		a.sessions.limits = LimitsWithDefaults(s.Snapshot.Limits)
+		a.setFirstLimits(s.Snapshot.Limits)
 	}
 	a.sessions.restore(stored.sessions)
 	a.setUpload(stored.upload)

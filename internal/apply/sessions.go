@@ -6,7 +6,6 @@ import (
 	"math"
 	"slices"
 	"sort"
-	"time"
 
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -326,15 +325,4 @@ func (t *sessionTable) restore(images []SessionImage) {
 		t.link(s)
 		t.noteCacheSize(s)
 	}
-}
-
-// LimitsWithDefaults fills in the zero fields of a group's limits. Existing groups rely on these defaults for the
-// results of their entries, so the values must never change.
-func LimitsWithDefaults(l raft.GroupLimits) raft.GroupLimits {
-	l.SessionsMax = cmp.Or(l.SessionsMax, 10_000)
-	l.SessionResultsMax = cmp.Or(l.SessionResultsMax, 256)
-	l.SessionResultBytes = cmp.Or(l.SessionResultBytes, 1<<20)
-	l.SessionExpiryNanos = cmp.Or(l.SessionExpiryNanos, int64(time.Hour))
-	l.ResultBytesMax = cmp.Or(l.ResultBytesMax, 2<<20)
-	return l
 }

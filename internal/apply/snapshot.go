@@ -86,7 +86,7 @@ func (s privateSnapshot) Close() error { return panics.Private(s.Snapshot.Close(
 func (a *Applier) position() raft.SnapshotMeta {
 	return raft.SnapshotMeta{
 		Group: a.group, Index: a.index, Term: a.term, Time: a.clusterTime, Chain: a.chain, Membership: a.membership.Membership,
-		MembershipIndex: a.membership.Index, Limits: a.sessions.limits,
+		MembershipIndex: a.membership.Index, Limits: LimitsWithDefaults(a.firstLimits),
 	}
 }
 

@@ -65,7 +65,7 @@ func (r *rescue) saveWithoutLog() (err error) {
 		return err
 	}
 	for _, group := range withDefaultGroup(groups) {
-		r.pending[group] = r.spec.Server.Group.Limits
+		r.pending[group] = apply.LimitsOfNewGroup(r.spec.Server.Group.Limits)
 	}
 	stores, _ := dir.StoreIDs() // Only shards need the id, and they report its absence.
 	for _, store := range stores {
@@ -133,7 +133,7 @@ func (r *rescue) findEndangered() error {
 		if state.Snapshot.IsErased() {
 			continue
 		}
-		r.pending[group] = cmp.Or(state.Snapshot.Limits, state.Birth.Limits, r.spec.Server.Group.Limits)
+		r.pending[group] = cmp.Or(state.Snapshot.Limits, state.Birth.Limits, apply.LimitsOfNewGroup(r.spec.Server.Group.Limits))
 		damaged = damaged || errors.Is(err, persistentlog.ErrDamaged) || state.Hard.Lost || recorded && !r.canReplay(group, state)
 		lacksSnapshot[group] = state.Snapshot.IsSyncPoint() && state.First > 1 && (allContradicted || r.isContradicted(group))
 	}

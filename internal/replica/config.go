@@ -142,9 +142,6 @@ func (g GroupOptions) WithDefaults() GroupOptions {
 	g.SnapshotLogBytes = cmp.Or(g.SnapshotLogBytes, 256<<20)
 	g.SnapshotKeepBytes = cmp.Or(g.SnapshotKeepBytes, 1<<30)
 	g.CheckInterval = cmp.Or(g.CheckInterval, 4*time.Second)
-	// This limit also bounds batches: a batch takes no more commands from one session than the session can cache results for.
-	g.Limits.SessionResultBytes = cmp.Or(g.Limits.SessionResultBytes, 32<<20)
-	g.Limits = apply.LimitsWithDefaults(g.Limits)
 	return g
 }
 

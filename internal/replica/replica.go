@@ -234,7 +234,7 @@ func New(s *Shared, g GroupOptions, now time.Duration) (*Replica, error) {
 		return nil, fmt.Errorf("server: load group %d: %w", g.ID, err)
 	}
 	node, err := raft.NewNode(raft.Config{
-		Group: g.ID, ID: s.identity.Server, Store: s.identity.Store, Founders: g.Founders, Limits: g.Limits,
+		Group: g.ID, ID: s.identity.Server, Store: s.identity.Store, Founders: g.Founders, Limits: apply.LimitsOfNewGroup(g.Limits),
 		ElectionTimeoutMin: g.ElectionTimeoutMin, ElectionTimeoutMax: g.ElectionTimeoutMax,
 		HeartbeatInterval: g.HeartbeatInterval, MessageBytesMax: o.BlockBytesMax, InflightBytesMax: o.InflightBytesMax,
 		InflightMessagesMax: o.InflightMessagesMax, UncommittedBytesMax: o.UncommittedBytesMax, Seed: o.Seed,

@@ -31,6 +31,7 @@ type upgrades struct {
 	leader        upgradeLeaderState
 	readiness     readiness
 	levelZero     levelZeroHold
+	notedLimits   *raft.GroupLimits // the limits with which this server has last compared its settings
 
 	initialReportAt time.Duration // the earliest time for the next reports during the bootstrap
 }
@@ -55,6 +56,7 @@ type upgradeLeaderState struct {
 	pauseUntil time.Duration // see mayPause
 
 	backupVersion uint64 // see raisesForBackup
+	notesRaise    bool   // the status has the note of noteWaitingLimits
 	lacksReports  bool   // a new group has no rules, because reports are missing that may still arrive
 
 	doubtedAt time.Duration // when doubted was last empty
@@ -171,6 +173,9 @@ func (u *upgrades) updateRole() {
 		}
 	}
 	u.setTrialFailure(trialFailure{})
+	if l.notesRaise {
+		u.setLimitsNote(noteRaise, nil)
+	}
 	*l, u.unfit = upgradeLeaderState{}, nil
 	if r.role == raft.RoleLeader {
 		*l = upgradeLeaderState{term: r.term, electedAt: r.now, awaited: r.tail.Next - 1, waitUntil: r.now + r.timeoutMax()}
@@ -202,6 +207,7 @@ func (u *upgrades) plan(now time.Duration) {
 	u.announceRules()
 	u.publishLevel()
 	u.publishObstacle()
+	u.noteLowerLimits()
 	// An upgrade entry contains the complete rules, so a leader that does not know the current ones could undo a change.
 	if !u.isCaughtUpLeader() || !u.hasReasonToPlan(now) {
 		return
@@ -211,6 +217,7 @@ func (u *upgrades) plan(now time.Duration) {
 	l.due, l.dueAction, l.dueState = nil, false, nil
 	programs, complete := u.memberPrograms()
 	u.planEntry(now, programs, complete)
+	u.noteWaitingLimits(programs)
 	if l.isBusy() {
 		return
 	}
@@ -271,6 +278,11 @@ func (u *upgrades) planEntry(now time.Duration, programs []memberProgram, comple
 		return
 	}
 	next := active
+	// Higher limits get an entry of their own, so that they wait for no permit and no trial snapshot.
+	if next.Raised = u.nextRaised(active, programs); next.Raised != active.Raised {
+		l.due = &next
+		return
+	}
 	if complete {
 		next = u.forRecovery(active, nextRules(active, programs))
 	}

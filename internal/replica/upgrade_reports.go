@@ -39,6 +39,8 @@ type programReport struct {
 	Readiness readinessReport `msgpack:"readiness"`
 	// HoldsLevelZero is true if this replica has stored a levelZeroHold.
 	HoldsLevelZero bool `msgpack:"holds_level_zero,omitempty"`
+	// Limits has the limits that the member's settings state, by their keys.
+	Limits map[string]int64 `msgpack:"limits,omitempty"`
 	// Application is what a witness should record. Only the answer to a witness's request has it.
 	Application *appname.Record `msgpack:"application,omitempty"`
 }
@@ -77,6 +79,7 @@ func (u *upgrades) ownReport(initial bool) programReport {
 	p := r.applier.Program()
 	report := programReport{VersionMin: p.VersionMin, VersionMax: p.VersionMax, Schema: p.Schema, LevelMax: p.LevelMax, Initial: initial}
 	report.Conditional, report.strictSchema = p.Conditional, p.StrictSchema
+	report.Limits = statedLimits(r.group.Limits)
 	limit := min(statemachine.SchemaBytesMax, r.shared.options.CommandBytesMax)
 	if report.schemaBytes() > limit { // The rest may fit, as it did before the library added names.
 		report.Schema = slices.DeleteFunc(slices.Clone(p.Schema), wire.IsNameItem)

@@ -255,7 +255,7 @@ func (v *View) Limits() raft.GroupLimits {
 	if v.core.bootstrap == nil {
 		return raft.GroupLimits{}
 	}
-	return apply.LimitsWithDefaults(v.core.bootstrap.Limits)
+	return wire.HigherLimits(apply.LimitsWithDefaults(v.core.bootstrap.Limits), v.core.applier.Rules().Raised)
 }
 
 // The following methods use only atomic or constant fields, so they do not wait for a turn.

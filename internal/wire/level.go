@@ -72,7 +72,7 @@ func (r Rules) packedItems(initialState []byte) []string {
 	for _, item := range r.Schema {
 		items = append(items, schemaItemPrefix+item)
 	}
-	return items
+	return r.withLimitsItem(items)
 }
 
 // unpackLevel takes the level out of rules that were read as level 1. It changes nothing unless they have both a packed
@@ -88,6 +88,9 @@ func (c *cursor) unpackLevel(r *Rules) (initialState []byte) {
 	}
 	r.Level, r.Version, r.Initial, r.Schema = unpacked.Level, unpacked.Version, Initial(own[0]), nil
 	for _, item := range items[1:] {
+		if c.unpackLimits(r, item) {
+			continue
+		}
 		if item, found = strings.CutPrefix(item, schemaItemPrefix); !found {
 			c.fail("an item of the schema lacks its prefix")
 		}

@@ -3,6 +3,8 @@ package wire
 import (
 	"math"
 	"slices"
+
+	"github.com/oarlock/oarlock/raft"
 )
 
 // Rules are the part of a group's replicated state that decides how later entries are executed
@@ -16,6 +18,8 @@ type Rules struct {
 	Schema  []string // the active schema, sorted; nil if there is none. The items are never modified
 	// Catalog identifies the cluster's catalog. It is zero except in the default group of a cluster with shards.
 	Catalog CatalogMark
+	// Raised has the limits that have risen above those of the bootstrap. The others are zero.
+	Raised raft.GroupLimits
 }
 
 // Initial tells whether the log holds the group's initial state (design/upgrades.md#replays). The numbers are stored.
@@ -37,7 +41,7 @@ func LegacyRules() Rules { return Rules{Version: 1} }
 
 // Equal reports whether both rules are the same.
 func (r Rules) Equal(o Rules) bool {
-	return r.Initial == o.Initial && r.Held == o.Held && r.Catalog == o.Catalog && r.ExecutesLike(o)
+	return r.Initial == o.Initial && r.Held == o.Held && r.Catalog == o.Catalog && r.Raised == o.Raised && r.ExecutesLike(o)
 }
 
 // ExecutesLike reports whether both rules have the same level, version and schema.

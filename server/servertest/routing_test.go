@@ -242,6 +242,27 @@ func TestClusterWithoutACatalogHasNoSets(t *testing.T) {
 	})
 }
 
+func TestExistingShardTakesARaisedLimit(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		expiry := 6 * time.Second
+		h := startShardCluster(t, 3, func(o *server.Options) { o.Group.Limits.SessionExpiryNanos = int64(expiry) })
+		h.create("users", 1)
+		expiry = time.Hour
+		for _, id := range h.IDs() {
+			require.NoError(t, h.Stop(id))
+			require.NoError(t, h.Start(id))
+			require.NoError(t, h.Settle(h.ctx))
+		}
+		time.Sleep(3 * time.Second)
+		c, _ := h.connect(client.Options{})
+		shard := h.open(c, "users").Shard(0)
+		h.write(shard, "a", "1")
+		time.Sleep(20 * time.Second)
+		status, _ := h.Server(1).GroupStatus(shard.ChosenGroup())
+		require.EqualValues(t, 1, status.Sessions)
+	})
+}
+
 func TestIdleClientLetsItsSessionsExpireAndOpensNewOnes(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		h := startShardCluster(t, 3, func(o *server.Options) { o.Group.Limits.SessionExpiryNanos = int64(6 * time.Second) })
