@@ -60,6 +60,6 @@ def macro_list(name: str) -> list[list[str]]:
 def numbers() -> dict[str, int]:
     """Returns every event kind, and every #define whose value is a number or another of these names."""
     found = {name: int(number) for name, number, _ in macro_list("OAR_EVENT_LIST")}
-    for name, value in re.findall(r"#define (OAR_\w+) \(?(?:\(u?int64_t\))?(-?\w+?)u?\)?\s*\n", _header_without_comments()):
+    for name, value in re.findall(r"#define (OAR_(?!API)\w+) \(?(?:\(u?int64_t\))?(-?\w+?)u?\)?\s*\n", _header_without_comments()):
         found[name] = found[value] if value in found else int(value, 0)
     return found
