@@ -48,7 +48,7 @@ type load struct {
 	Clients, Bytes int
 	Reads          bool
 	Async          bool   // a client is a callback or a coroutine, if the system has such calls
-	Argument       string // of a Python command: "dataclass" or "pydantic"; empty selects an integer
+	Argument       string // of a Python command: "dataclass", "pydantic", or "table" for a change of a row; empty selects an integer
 	Busy           bool   // another thread of the calling Python process computes
 	Groups         int    // a library runs this many groups; 0 selects its only one
 	Rows           int    // of the table of orders
@@ -203,6 +203,7 @@ var tables = []table{
 			inFlight,
 			newRow("dataclass256", "256 in flight, with a dataclass", load{Clients: 256, Async: true, Argument: "dataclass"}).lasting(8 * time.Second),
 			newRow("pydantic256", "256 in flight, with a pydantic model", load{Clients: 256, Async: true, Argument: "pydantic"}),
+			newRow("table256", "256 in flight, on a table with an index", load{Clients: 256, Async: true, Argument: "table"}),
 		},
 		systems: []system{pythonClass, {name: "pysyncobj", title: "PySyncObj", start: pythonMembers("pysyncobj")}},
 		ratios: []ratio{

@@ -7,6 +7,7 @@ the addresses, and stores its files beside CONFIG.
 """
 
 import asyncio
+import collections
 import contextlib
 import itertools
 import json
@@ -16,12 +17,14 @@ import sys
 import threading
 import time
 from collections.abc import Iterator
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 
 import pydantic
 
 TIMEOUT = 10
 INITIAL_VALUE = 7
+ROWS = 10_000
+ROW_STEP = 7919  # It is a prime, so the commands visit all rows, and no two neighbours in turn.
 
 # The default periods send a batch only every 100 ms. With many callers, these are several times as fast as the defaults,
 # and as appendEntriesUseBatch=False.
@@ -45,8 +48,17 @@ class OrderModel(pydantic.BaseModel):
 
 ORDER = Order("ada", 1, 9.5, ["gift", "express"])
 # Each call is the name of a method and its argument.
-COMMANDS = {"": ("add", 1), "dataclass": ("place", ORDER), "pydantic": ("place_model", OrderModel(**asdict(ORDER)))}
+COMMANDS = {
+    "": ("add", 1),
+    "dataclass": ("place", ORDER),
+    "pydantic": ("place_model", OrderModel(**asdict(ORDER))),
+    "table": ("increase", 1),
+}
 QUERY = ("plus", 1)
+
+
+def initial_orders() -> dict[int, Order]:
+    return {key: replace(ORDER, amount=key % 100, tags=list(ORDER.tags)) for key in range(ROWS)}
 
 
 def fail(reason):
@@ -156,15 +168,33 @@ class Replicated:
             def plus(self, amount: int) -> int:
                 return self.value + amount
 
+        @oarlock.replicated
+        class Shop:
+            def __init__(self) -> None:
+                self.value: int = INITIAL_VALUE
+                self.orders: oarlock.Table[int, Order] = oarlock.Table(indexes=["amount"])
+
+            @oarlock.command
+            def fill(self) -> None:
+                self.orders.update(initial_orders())
+
+            @oarlock.command
+            def increase(self, amount: int) -> int:
+                self.value += amount
+                self.orders[self.value * ROW_STEP % ROWS].amount += amount
+                return self.value
+
         self.method, self.argument = method, argument
+        self.needs_rows = method == "increase"
+        kind = Shop if self.needs_rows else Sum
         if asynchronous:
             self.run = stack.enter_context(contextlib.closing(asyncio.new_event_loop())).run_until_complete
-            serving = oarlock.aio.serve(Sum, path, member)
+            serving = oarlock.aio.serve(kind, path, member)
             self.sum = self.run(serving.__aenter__())
             stack.callback(lambda: self.run(serving.__aexit__(None, None, None)))
             self.server = oarlock.aio.node_of(self.sum).server
         else:
-            self.sum = stack.enter_context(oarlock.serve(Sum, path, member))
+            self.sum = stack.enter_context(oarlock.serve(kind, path, member))
             self.server = oarlock.node_of(self.sum).server
 
     def ready(self):
@@ -173,6 +203,9 @@ class Replicated:
             with self.server.client() as client:
                 client.transfer_leadership(1, TIMEOUT)
             return False
+        if info.finalized and self.needs_rows:
+            self.run(self.sum.fill())
+            self.needs_rows = False
         return info.finalized
 
     def call(self):
@@ -197,6 +230,20 @@ class PySyncObj:
             def __init__(self, *arguments):
                 super().__init__(*arguments)
                 self.value = 0
+                if method == "increase":
+                    self.orders, self.by_amount = initial_orders(), collections.defaultdict(set)
+                    for key, order in self.orders.items():
+                        self.by_amount[order.amount].add(key)
+
+            @pysyncobj.replicated
+            def increase(self, amount):
+                self.value += amount
+                key = self.value * ROW_STEP % ROWS
+                order = self.orders[key]
+                self.by_amount[order.amount].remove(key)
+                order.amount += amount
+                self.by_amount[order.amount].add(key)
+                return self.value
 
             @pysyncobj.replicated
             def add(self, amount):
