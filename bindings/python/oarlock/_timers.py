@@ -16,7 +16,7 @@ M = TypeVar("M", bound=Callable[[Any, str], object])
 
 FIELDS = "__oarlock_timers__"  # This attribute of a method names the fields whose timers it handles.
 NANOS_MAX = 2**63 - 1
-_BY_DUE = ("due",)
+BY_DUE = ("due",)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -60,7 +60,7 @@ class Timers(RowField[TimerRow]):
     __slots__ = ()
 
     def __init__(self) -> None:
-        self._indexes, self._rows = (_BY_DUE,), PlainRows()
+        self._indexes, self._rows = (BY_DUE,), PlainRows()
 
     def set(self, key: str, seconds: float) -> None:
         """Starts the timer with this key, or moves it. It fires once, so many seconds after ``cluster_time()``."""
@@ -98,7 +98,7 @@ class Timers(RowField[TimerRow]):
 
     def _until(self, now: int) -> Iterator[tuple[str, TimerRow]]:
         """Yields the timers that are due at a time, the earliest first."""
-        return self._rows.scan(Span(stop=(now + 1,), by=_BY_DUE), True)
+        return self._rows.scan(Span(stop=(now + 1,), by=BY_DUE), True)
 
 
 def on_timer(field: str) -> Callable[[M], M]:

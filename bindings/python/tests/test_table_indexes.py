@@ -46,6 +46,14 @@ def test_an_index_is_in_no_schema_snapshot_or_hash() -> None:
     assert len({(tuple(each.replica.schema()), snapshot_of(each.replica), each.replica.state_hash()) for each in (old, new)}) == 1
 
 
+def test_a_command_decodes_no_record_for_its_index(monkeypatch: pytest.MonkeyPatch) -> None:
+    running = indexed(User, "visits").put(1, User(1)).put(2, User(2))
+    with monkeypatch.context() as patch:
+        patch.delattr(Indexes, "_note_decoded")
+        running.put(3, User(3)).write(lambda state: setattr(state.rows[1], "visits", 4))
+    assert keys_by(running.rows, "visits") == [2, 3, 1]
+
+
 @pytest.mark.parametrize("call", [Running.read, Running.write])
 def test_the_status_advises_to_declare_an_index(call: Any) -> None:
     for indexes, advice in ([("visits",), []], [(), ["loops by 'visits' read all rows of State.rows: add 'visits' to the indexes of that Table"]]):

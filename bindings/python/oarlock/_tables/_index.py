@@ -14,7 +14,8 @@ from typing import Any
 
 from .._levels import LevelRules
 from .._ranges import Names, Place, is_ordered_enum
-from .._values._types import Type
+from .._values._generator import is_class
+from .._values._types import SCALARS, Type
 from ._declarations import Declaration
 from ._index_order import NAN_CLASSES, member_writer, value_writer
 from ._keys import key_codec
@@ -76,6 +77,10 @@ class Index:
             for t, members in zip(types, active)
         ]
         self._has_enum = any(t.members for t in types)
+        self.noted: dict[bytes, Any] = {}  # The values in some of the records that the running command has read or written.
+        # A record returns values of exactly these classes as they were written. It is empty if a field may come back changed.
+        is_plain = is_class(declared.row) and all(t.path in shape.columns and (t.cls in SCALARS or t.kind == "enum") for t in types)
+        self._plain_classes = [t.cls for t in types] if is_plain else []
 
     def take_entries(self, other: Index) -> None:
         """Shares the entries of an index with the same basis."""
@@ -102,15 +107,18 @@ class Index:
         """Takes the result of ``values_of``. The length has 7 bits in each byte, so that it needs no escape."""
         return escaped(self._write_values(values)) + stored + bytes(divmod(len(stored), 128))
 
-    def follow(self, stored: bytes, old: Any, new: Any) -> None:
-        """Moves the entry of a key from one decoded row to another. None stands for no row."""
-        if old is None or new is None:
-            entry = self.entry(stored, self.values_of(new if old is None else old))
-            self.move(*((b"", entry) if old is None else (entry, b"")))
-            return
-        before, after = self.values_of(old), self.values_of(new)
-        if self._has_enum or before != after:  # Comparing members of an enum could run code of the application.
-            self.move(self.entry(stored, before), self.entry(stored, after))
+    def note(self, record: bytes, row: Any) -> None:
+        """Notes the values of an object, if its record is sure to have the same."""
+        if classes := self._plain_classes:
+            values = self.values_of(row)
+            if type(values) is classes[0] if len(classes) == 1 else list(map(type, values)) == classes:
+                self.noted[record] = values
+
+    def follow(self, stored: bytes, old: bytes, new: bytes) -> None:
+        """Moves the entry of a key from one noted record to another. Empty bytes stand for no row."""
+        before, after = self.noted.get(old), self.noted.get(new)
+        if not old or not new or self._has_enum or before != after:  # Comparing members of an enum could run code of the application.
+            self.move(old and self.entry(stored, before), new and self.entry(stored, after))
 
     def load(self, runs: list[list[bytes]], check_stop: Callable[[], object]) -> None:
         """Takes all entries, in sorted lists. If ``check_stop`` raises an exception, the index is unchanged."""

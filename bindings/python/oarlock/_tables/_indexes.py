@@ -124,6 +124,11 @@ class Indexes:
         self.advice.add(f"loops by {listed(names)} read all rows of {self._declared.where}: add {listed(names)} to the indexes of that Table")
         return index
 
+    def first_row(self, names: Names) -> Any:
+        """Returns a copy of the first row by a declared index, or None. No command may be running."""
+        entry = self._indexes[names].entries.first()
+        return self._decode(self._records.get(stored := stored_in(entry)), stored) if entry else None
+
     def records_in(self, span: Span, index: Index, bounds: Bounds) -> Iterator[bytes]:
         """Returns the records for a loop outside a command."""
         if self._indexes.get(span.by) is not index:
@@ -222,6 +227,16 @@ class Indexes:
 
     # ---- Writing ----
 
+    def note(self, record: bytes, row: Any) -> None:
+        """Takes an object that a command has just decoded from a record, or written as one. That saves ``settle`` the decoding."""
+        for index in self._indexes.values():
+            index.note(record, row)
+
+    def _note_decoded(self, record: bytes, stored: bytes) -> None:
+        row = self._decode(record, stored)
+        for index in self._indexes.values():
+            index.noted[record] = index.values_of(row)
+
     def forget_used_rows(self) -> None:
         if self.used is not None:
             self.used.close()
@@ -237,11 +252,14 @@ class Indexes:
             new = self._records.get(stored)
             if new == old:
                 continue
-            old_row = self._decode(old, stored) if old else None
-            new_row = self._decode(new, stored) if new else None
             for names, index in self._indexes.items():
                 if names not in opened or stored not in opened[names].placed:
-                    index.follow(stored, old_row, new_row)
+                    for record in old, new:
+                        if record and record not in index.noted:
+                            self._note_decoded(record, stored)
+                    index.follow(stored, old, new)
+        for index in self._indexes.values():
+            index.noted.clear()
         for names, each in opened.items():
             for stored, entry in each.placed.items() if names in self._indexes else ():
                 each.index.move(entry, self._entry_of_record(each.index, self._records.get(stored)))

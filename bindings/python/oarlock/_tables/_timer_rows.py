@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Optional
 
-from .._timers import NANOS_MAX, TimerRow
+from .._timers import BY_DUE, NANOS_MAX, TimerRow
 from ._declarations import Declaration
 from ._records import Records
 from ._rows import Command, Rows
@@ -24,7 +24,8 @@ class TimerRows(Rows):
     def first_due(self) -> Optional[int]:
         """Each entry needs it, so it reads the index only after a change."""
         if self._first_due_of != (version := (self.records, self.records.changes)):
-            self._first_due = next((row.due for _, row in self.table._until(NANOS_MAX)), None)
+            first = self._indexes.first_row(BY_DUE)
+            self._first_due = None if first is None or first.due > NANOS_MAX else first.due
             self._first_due_of = version
         return self._first_due
 
