@@ -39,7 +39,7 @@ class _Running(threading.local):
         """Raises ``mismatch`` even if the method has caught it, because other replicas have executed that call."""
         self.now = self.root = None
         if (error := self.mismatch) is not None:
-            self.mismatch = None
+            del self.mismatch  # A Replica only looks whether this thread's dict has it.
             raise error
 
     @property

@@ -11,7 +11,7 @@ from decimal import Decimal
 from typing import Any, Optional
 
 import pytest
-from conftest import TIMEOUT, wait_until
+from conftest import SEED, TIMEOUT, wait_until
 from generated_calls import OTHERS, Calls, as_query, changed, damaged, edged, execute, outcome, without_argument
 from one_replica import OneReplica, holder, is_schema_of, upgraded
 from test_msgpack import random_value
@@ -271,6 +271,30 @@ def test_a_batch_of_usual_calls_ends_at_its_limits():
     replica.apply(entries[0])
     assert len(replica._apply_usual(entries, float("inf"))) == 2
     assert len(replica._apply_usual(entries, 0)) == 1
+
+
+def test_a_batch_counts_the_calls_and_the_refusals_of_each_method():
+    @oarlock.replicated
+    @dataclass
+    class Divider:
+        @oarlock.command
+        def divide(self, by: int) -> int:
+            return 6 // by
+
+        @oarlock.command
+        def modulo(self, by: int) -> int:
+            return 6 % by
+
+    replica, rng = oarlock.Replica(Divider), random.Random(SEED)
+    replica._set_level(3)
+    replica.change_schema(replica.schema())
+    calls = [("divide", 1), ("modulo", 1), *((rng.choice(["divide", "modulo"]), rng.randrange(3)) for _ in range(50))]
+    entries = [oarlock.Entry(1, 1, 1, replica.model.methods[name].encode_call((by,), {})) for name, by in calls]
+    for entry in entries[:2]:
+        replica.apply(entry)
+    assert len(replica._apply_usual(entries[2:], float("inf"))) == 50
+    counted = {usage["name"]: (usage["executed"], usage["refused"]) for usage in replica._usage_report()["commands"]}
+    assert counted == {name: (calls.count((name, 1)) + calls.count((name, 2)), calls.count((name, 0))) for name in ("divide", "modulo")}
 
 
 def test_names_enter_generated_code_only_as_data():

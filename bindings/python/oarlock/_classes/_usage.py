@@ -20,6 +20,11 @@ class CommandUsage:
         self.refused += not result.startswith(b"\x92\xa0")
         self.seconds += seconds
 
+    def add_series(self, calls: int, seconds: float) -> None:
+        """Counts calls whose refusals the caller has counted already."""
+        self.calls += calls
+        self.seconds += seconds
+
     def report(self, name: str) -> dict[str, Any]:
         """Returns an element of the output of OAR_WORK_USAGE."""
         return {"name": name, "executed": self.calls - self.refused, "refused": self.refused, "nanos": int(self.seconds * 1e9)}
