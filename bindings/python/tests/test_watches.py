@@ -175,6 +175,27 @@ def test_a_write_wakes_only_the_readers_of_its_key(arguments: dict[str, Any], mo
         assert metric("waiter_wakeups_total") == "1"
 
 
+def test_readers_at_one_position_share_an_answer_until_the_next_entry(monkeypatch: pytest.MonkeyPatch) -> None:
+    runs, read = [], _history.History.read
+
+    def counting_read(history: _history.History, *arguments: Any) -> _history.Answer:
+        runs.append((history.applied, *arguments))
+        return read(history, *arguments)
+
+    monkeypatch.setattr(_history.History, "read", counting_read)
+    with served() as (_, board):
+        next(iter(board.between()))  # The first call of a method takes the general code.
+        runs.clear()
+        readers = [iter(board.between(name=name)) for name in "aaaab"]
+        assert [next(reader).rows for reader in readers] == [[]] * 5
+        for text in "first", "second":
+            board.edit([("a", 1), ("b", 1)], [], text)
+            batches = [news(reader) for reader in readers]
+            assert [(change.key[0], change.row.text) for batch in batches for change in batch.rows] == [(name, text) for name in "aaaab"]
+            assert [change.row.text for change in next(iter(board.between(name="a"))).rows] == [text]
+    assert len(runs) == len(set(runs))
+
+
 def test_a_row_above_the_limit_on_results_arrives_whole() -> None:
     with served(**{"limits.result_bytes_max": 4096}) as (_, board):
         batches = iter(board.between())

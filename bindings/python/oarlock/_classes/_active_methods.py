@@ -73,7 +73,7 @@ class ActiveMethod:
         usual = usual_call(
             head, tail, self._call, lambda t: schema.checker(t.path, labels), method.invoke, find, self._result, self._check_result
         )
-        return {head: usual}
+        return {head: usual._replace(is_watch=method.is_watch)}
 
 
 def _copy_default(field: Field) -> Any:

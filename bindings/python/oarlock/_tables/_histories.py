@@ -23,10 +23,13 @@ class Histories:
         self._polled: dict[str, float] = {}  # When `oarlock rows --follow` has last read each table.
         self._budget: Optional[Budget] = None
         self._applied, self._replaced = 0, -1
+        self._view = object()  # It is replaced whenever a watch could give another answer.
 
     def follow(self, applied: int, replaced: int, budget: Budget) -> None:
         """Takes the last executed entry, and the last one at which the server has replaced the state."""
         is_replaced = replaced != self._replaced or budget is not self._budget
+        if is_replaced or applied != self._applied:
+            self._view = object()
         self._applied, self._replaced, self._budget = applied, replaced, budget
         if self._polled:
             self._polled = {name: at for name, at in self._polled.items() if time.monotonic() - at <= POLL_PAUSE_MAX}
@@ -36,7 +39,12 @@ class Histories:
                 continue
             if is_replaced or rows.history is None:
                 rows.history = History(rows.declared.path, rows.records, replaced if is_replaced else applied, budget)
+                self._view = object()
             rows.history.applied = applied
+
+    def shared_answer(self, request: bytes, run: Callable[[], bytes]) -> bytes:
+        """Runs the query of a watch, unless another reader has sent the same request to this state."""
+        return run() if self._budget is None else self._budget.answers.answer(self._view, request, run)
 
     def poll(self, rows: Rows) -> History:
         """Returns the history of any table, and keeps it for a while."""

@@ -14,6 +14,7 @@ from typing import NamedTuple, Optional
 from .._msgpack import pack, unpack
 from .._topics import NotYet, changed
 from ._records import Bounds, Records, digest, narrowed
+from ._shared_answers import SharedAnswers
 
 CHANGE_BYTES = 300  # The memory of a change, apart from its bytes.
 BATCH_ROWS, BATCH_BYTES = 1000, 256 << 10  # Commands wait for a batch, so it ends at one of these limits.
@@ -94,6 +95,7 @@ class Budget:
     def __init__(self) -> None:
         self.bytes_max = 0
         self.histories: weakref.WeakSet[History] = weakref.WeakSet()
+        self.answers = SharedAnswers()
         self._bytes = 0  # It may still count histories that are gone.
 
     def add(self, size: int) -> None:

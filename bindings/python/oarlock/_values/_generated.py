@@ -252,6 +252,7 @@ class UsualCall(NamedTuple):
     checks_only_types: bool  # The schema accepts a call whatever the values of its scalars and the lengths of its lists are.
     has_free_shape: bool  # A caller chooses keys or types, so the calls can have any number of shapes.
     usage: Any = None  # The replica's CommandUsage, if this is a command.
+    is_watch: bool = False
 
 
 def usual_call(
