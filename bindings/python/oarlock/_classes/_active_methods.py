@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
+import functools
+from collections.abc import Callable
 from typing import Any, Generic, Optional, TypeVar
 
 from .._values._active_types import ActiveTypes
 from .._values._codecs import Rules, decoder, encoder, initial_value
 from .._values._generated import UsualCall, answer_writer, usual_call
 from .._values._generated_packers import has_distinct_keys
-from .._values._schema import ProgramMismatch, items_of, lacks_version
+from .._values._schema import ProgramMismatch, Schema, items_of, lacks_version
 from .._values._types import Field
 from ._lint._sent_values import result_check
 from ._pages import PAGE_BYTES_MAX, USUAL_TAIL, with_page_size
@@ -34,7 +37,8 @@ class ActiveMethod:
             self._result = types.result(self._method.result)
             self._check_result = result_check(self._result)
             self._write_answer = answer_writer(self._result, self._check_result)
-        self.check = schema.checker(path, self._labels)
+        self.check = schema.checker(path, self._labels, is_new=True)
+        self._check_executed = self.check if kind == "query" else schema.checker(path, self._labels)
 
     def require(self, checked: dict[str, Any]) -> Method:
         """Raises ProgramMismatch unless this program can execute a call that ``check`` has returned."""
@@ -51,7 +55,7 @@ class ActiveMethod:
 
     def execute(self, state: Any, sent: dict[str, Any]) -> bytes:
         """Returns the answer to a call."""
-        checked = self.check(sent)
+        checked = self._check_executed(sent)
         method, decoders = self.require(checked), self._decoders
         arguments = {decoders[key][0]: decoders[key][1](value) for key, value in checked.items()}
         if len(arguments) < len(decoders):
@@ -71,9 +75,22 @@ class ActiveMethod:
         if method.kind == "query":
             head, tail = with_page_size(head, PAGE_BYTES_MAX).removesuffix(USUAL_TAIL), USUAL_TAIL
         usual = usual_call(
-            head, tail, self._call, lambda t: schema.checker(t.path, labels), method.invoke, find, self._result, self._check_result
+            head, tail, self._call, lambda t: schema.checker(t.path, labels, is_new=True), method.invoke, find, self._result, self._check_result
         )
         return {head: usual._replace(is_watch=method.is_watch)}
+
+
+def limit_decimals(own: Schema, method: Optional[Method], sent: dict[str, Any]) -> None:
+    """Raises OverflowError as ``check`` does, for a call to a group that has no schema, such as the first call of a new group."""
+    if method is not None and (check := _limiting_checker(own, method)) is not None:
+        with contextlib.suppress(TypeError):  # Such a group has other rules for types, and applies them in the execution.
+            check(sent)
+
+
+@functools.lru_cache(maxsize=256)
+def _limiting_checker(own: Schema, method: Method) -> Optional[Callable[[Any], Any]]:
+    may_hold_decimals = method.call.holds_loose_values or any(t.kind == "Decimal" for t in method.call.walk())
+    return own.checker(method.call.path, {}, is_new=True) if may_hold_decimals else None
 
 
 def _copy_default(field: Field) -> Any:

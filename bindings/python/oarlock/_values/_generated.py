@@ -137,7 +137,9 @@ class _Reader:
         value = self._read_plain(t, depth)
         if cases := parsing_cases(self._source, t, value):
             self.checks_only_types = False
-            self._lines.append(f"{value} = {first_of(cases, f'{self._source.constant(decoder(t, self._rules))}({value})')}")
+            # Only the check has the limits of a Decimal, and each text that a case accepts is within them.
+            checked = f"{self._source.constant(self._checker(t))}({value})" if self._checker and t.kind == "Decimal" else value
+            self._lines.append(f"{value} = {first_of(cases, f'{self._source.constant(decoder(t, self._rules))}({checked})')}")
             return value
         return self._converted(t, value, default)
 

@@ -127,7 +127,7 @@ _TEXTS = {
     datetime.date: _Text("True", "{0}.isoformat()", _DAY, datetime.date.fromisoformat),
     decimal.Decimal: _Text(
         "{0}.is_finite() and len(text := str({0})) < 200 and 'E' not in text and 'e' not in text", "text",
-        r"-?[0-9]+(?:\.[0-9]+)?", decimal.Decimal,
+        r"-?[0-9]{1,200}(?:\.[0-9]{1,200})?", decimal.Decimal,
     ),
     uuid.UUID: _Text("True", "str({0})", "[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", uuid.UUID),
 }  # fmt: skip

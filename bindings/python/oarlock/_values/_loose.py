@@ -25,7 +25,7 @@ import itertools
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from ._forms import BYTEARRAY, FORMS
+from ._forms import BYTEARRAY, FORMS, limit_decimal
 from ._types import SCALARS, SentAsInt
 
 MARK = b"\x81\xc0\x81\xc0"  # The packed mark.
@@ -154,8 +154,8 @@ def _unsendable(value: Any, is_result: bool) -> TypeError:
     return TypeError(f"no annotation of the active release names the class {name}: add one to a method or a field, such as `{annotation}`")
 
 
-def read(plain: Any, path: str, read_object: ChangeObject) -> Any:
-    """Returns the value for a VALUE at a position."""
+def read(plain: Any, path: str, read_object: ChangeObject, is_new: bool = False) -> Any:
+    """Returns the value for a VALUE at a position. With ``is_new`` it limits each Decimal."""
     if type(plain) in SCALARS:
         return plain
     if type(plain) is dict and len(plain) == 1:
@@ -163,11 +163,14 @@ def read(plain: Any, path: str, read_object: ChangeObject) -> Any:
     builders = _QUERY_BUILDERS if is_in_query(path) else _BUILDERS
     if type(plain) is not list or not plain or type(plain[0]) is not str or plain[0] not in builders:
         raise TypeError(f"this value names no type that is allowed here: {plain!r:.100}")
-    items = [read(item, path, read_object) for item in plain[1:]]
+    items = [read(item, path, read_object, is_new) for item in plain[1:]]
     try:
-        return builders[plain[0]](items)
+        value = builders[plain[0]](items)
     except (LookupError, OverflowError, TypeError, ValueError):  # Their texts depend on the version of Python.
         raise TypeError(f"this is not a valid {plain[0]}: {plain!r:.100}") from None
+    if is_new and plain[0] == "Decimal":
+        limit_decimal(items[0])
+    return value
 
 
 def with_objects(plain: Any, change: ChangeObject) -> Any:
