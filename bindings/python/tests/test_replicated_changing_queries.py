@@ -123,6 +123,12 @@ def changes_state(client):
         ("copy.copy(self).titles.sort()", "titles"),
         ("copy.deepcopy(self).counted", None),
         ("found = {}; found[self.titles[0]] = 1", None),
+        ("data = vars(self.job); data['name'] = '*'", "job"),
+        ("self.books[0].__dict__.update(pages=[])", "books"),
+        ("vars(self)['titles'] = []", "titles"),
+        ("vars(self)['memo'] = []; vars(self.books[0])['notes'].sort()", None),
+        ("data = dict(vars(self.job)); data['name'] = '*'", None),
+        ("vars(copy.copy(self.job))['name'] = '*'", None),
     ],
 )
 def test_a_query_is_refused_if_it_changes_a_field(load, statement, field):
@@ -150,6 +156,13 @@ ROUTES = {
     "x = dataclasses.replace(self.job, steps=[2, 1]).steps": False, "j = copy.copy(self.job); j.steps = j.steps[:]; x = j.steps": False,
     "x = self.plan.model_copy(deep=True).days": False, "x = self.plan.model_copy(update={'days': [2, 1]}).days": False,
     "x = dataclasses.replace(self.tidy).parts": False, "x = copy.deepcopy(self.job).steps": False,
+    "x = vars(self.job)['steps']": True, "x = self.job.__dict__.copy()['steps']": True, "x = dataclasses.asdict(self.job)['steps']": False,
+    "x = self.titles\n        if self.loans: x = []\n        else: x = x[:]": False, "x = self.titles\n        if self.loans: x = x[:]": True,
+    "x = self.titles\n        if self.loans: return\n        else: x = x[:]": False,
+    "x = self.titles\n        if self.loans: x = []\n        elif self.queue: x = x[:]": True,
+    "x = self.titles\n        if self.loans: x = []\n        else: x = same(x)": True,
+    "x = self.titles\n        try: x = self.loans['a'][:]\n        except KeyError: x = x[:]": False,
+    "x = self.titles\n        try: x = self.loans['a'][:]\n        except KeyError: pass": True,
 }  # fmt: skip
 WRITES = ["x.sort()", "x.reverse()", "x[0] = x[1]", "del x[0]", "x += [x[0]]", "heapq.heappop(x)", "shorten(x)", "shorten(items=x)", "self.cut(x)"]
 READS = ["sorted(x)", "x = x + x", "x.count(1)", "n = len(x); n += 1", "shorten(x[:])", "self.cut(x, really=False)"]
@@ -167,7 +180,7 @@ def test_a_write_through_other_names_is_refused_if_it_reaches_the_state(load, ro
 def test_a_cache_can_become_local(load):
     kind = load("self.found['a'] = 1")
     (text,) = marked(kind)
-    assert "give the cache a new name" in text and text.endswith(f"found.py:{len(PROGRAM.splitlines())}, in Shelf.look")
+    assert "a cache in a new attribute" in text and "local=" not in text and text.endswith(f"found.py:{len(PROGRAM.splitlines())}, in Shelf.look")
     client = OneReplica(kind)
     with upgraded(client, load("self.seen['a'] = 1", "dropped=['found']", "seen", local="seen")):
         assert not changes_state(client)

@@ -433,9 +433,9 @@ def test_the_mark_passes_only_what_it_lists_and_changes_no_schema(load):
         members = "@oarlock.command\n    def toss(self): return random.random()"
         return load(desk("", result="random.random()", options=f"unchecked={unchecked}", members=members)).Desk
 
-    with pytest.raises(TypeError, match=r'(?s)Desk.step calls.*Desk.toss calls.*unchecked=\["step", "toss"\]'):
+    with pytest.raises(TypeError, match=r'(?s)Desk.step calls.*Desk.toss calls.*unchecked=\["step:random", "toss:random"\]'):
         oarlock.Replica(desk_with([]))
-    with pytest.raises(TypeError, match=r'(?s)^the command Desk.toss calls.*unchecked=\["Desk.step", "toss"\]'):
+    with pytest.raises(TypeError, match=r'(?s)^the command Desk.toss calls.*unchecked=\["Desk.step", "toss:random"\]'):
         oarlock.Replica(desk_with(["Desk.step"]))
     assert oarlock.Replica(desk_with(["Desk.step", "toss"])).schema() == desk_with([]).__oarlock_model__.items
 

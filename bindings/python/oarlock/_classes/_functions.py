@@ -38,10 +38,15 @@ def functions_in(member: Any) -> list[Any]:
 
 def unwrap(function: Any) -> Any:
     """Returns the innermost function that ``functools.wraps`` has recorded."""
-    seen = {function}
-    while type(inner := vars(function).get("__wrapped__")) is FunctionType and inner not in seen:
-        seen.add(function := inner)
-    return function
+    return layers_of(function)[-1]
+
+
+def layers_of(function: Any) -> list[Any]:
+    """Returns a function, and then those that it wraps."""
+    found = [function]
+    while type(inner := vars(found[-1]).get("__wrapped__")) is FunctionType and inner not in found:
+        found.append(inner)
+    return found
 
 
 def namespace(value: Any, kind: type) -> Mapping[str, Any]:
@@ -61,7 +66,7 @@ def visible_names(function: Any) -> dict[str, Any]:
 
 def is_own(function: Any, packages: frozenset[str]) -> bool:
     """Reports whether the application defines a function."""
-    module = str(function.__module__)
+    module = str(function.__module__ if unwrap(function) is function else function.__globals__.get("__name__"))  # A wrapper has a copied name.
     if module.startswith("pydantic."):  # Models inherit its methods, and `pip install --target` hides that it is a library.
         return False
     return not is_ours(module) and is_application(module, function.__code__.co_filename, packages)

@@ -6,6 +6,7 @@ import ast
 import dataclasses
 import functools
 import inspect
+import re
 import typing
 from collections.abc import Iterable
 from typing import Any, Optional
@@ -51,7 +52,7 @@ def declare_fields(kind: Any, local: Iterable[str]) -> list[str]:
         hint, where = declared.get(name), f"{kind.__name__}.{name}"
         if isinstance(getattr(kind, name, None), (property, functools.cached_property)):
             continue
-        if name in local or typing.ClassVar in (hint, typing.get_origin(hint)) or isinstance(getattr(state, name, None), RESOURCES):
+        if name in local or typing.ClassVar in (hint, typing.get_origin(hint)) or isinstance(getattr(state, name, None), (*RESOURCES, re.Pattern)):
             continue
         try:
             if name not in own and (not hasattr(state, name) or type(getattr(state, name)).__hash__ is None):

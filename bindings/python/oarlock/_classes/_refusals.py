@@ -14,6 +14,18 @@ class Finding(NamedTuple):
 
     name: str  # The method or the attribute that ``unchecked`` must list, such as "Shop.place".
     text: str  # What is wrong, and the cure.
+    detail: str = ""  # It tells the findings of one method apart, as in "Shop.place:uuid4".
+
+    @property
+    def entry(self) -> str:
+        """The narrowest entry for ``unchecked``."""
+        return f"{self.name}:{self.detail}" if self.detail else self.name
+
+    @property
+    def entries(self) -> set[str]:
+        """All entries that pass the finding. Each may lack the class."""
+        short = self._replace(name=self.name.rpartition(".")[2])
+        return {self.name, self.entry, short.name, short.entry}
 
 
 class Refusals:
@@ -24,10 +36,10 @@ class Refusals:
 
     def explain(self, findings: Iterable[Finding]) -> str:
         """Returns one text for the findings that are not marked, or "" if there is none."""
-        left = [found for found in findings if found.name not in self._unchecked and found.name.rpartition(".")[2] not in self._unchecked]
+        left = [found for found in findings if found.entries.isdisjoint(self._unchecked)]
         if not left:
             return ""
-        names = dict.fromkeys([*self._unchecked, *(found.name.removeprefix(f"{self._kind.__name__}.") for found in left)])
+        names = dict.fromkeys([*self._unchecked, *(found.entry.removeprefix(f"{self._kind.__name__}.") for found in left)])
         mark = f"unchecked={json.dumps(list(names), ensure_ascii=False)}"
         texts = dict.fromkeys(found.text for found in left)
         return SEPARATOR.join([*texts, f"If this is a false alarm, or an existing store needs the class as it is, pass {mark} to @oarlock.replicated"])

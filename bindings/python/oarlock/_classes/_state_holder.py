@@ -18,7 +18,7 @@ from .._values._factories import Factories
 from .._values._generated_reader import GeneratedReader
 from .._values._generated_writer import GeneratedWriter
 from .._values._hints import FIELD_DISCARDS
-from .._values._objects import attributes_of, settings_of
+from .._values._objects import attributes_of, patterns_of, settings_of
 from .._values._schema import NEW_GROUP_ITEM, STRICT_ITEM, Schema
 from .._values._state_reader import Reader
 from .._values._types import SCALARS, Type
@@ -162,7 +162,9 @@ class StateHolder:
         self.model.loose_warnings.check(converter.loose_classes)
         self._find_inactive_writes(converter)
         unchanged = {name for name, value in settings_of(self.state).items() if value == self._settings.get(name)}
-        lost = reset_attributes({where: name for where, name in converter.recreated.items() if name not in unchanged or self._is_strict})
+        if self._is_strict:
+            unchanged &= patterns_of(self.state)
+        lost = reset_attributes({where: name for where, name in converter.recreated.items() if name not in unchanged})
         if self._is_strict and (refusal := self.model.refusals.explain(lost)):
             raise _state.Unstorable(refusal)
         # A new group captures its empty state at level 0, which can store less. A reset loses nothing of that state.

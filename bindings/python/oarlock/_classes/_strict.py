@@ -7,7 +7,7 @@ from typing import Any
 
 from .._levels import NEWEST
 from .._values._hints import local_advice
-from .._values._objects import attributes_of
+from .._values._objects import attributes_of, patterns_of
 from .._values._schema import NEW_GROUP_ITEM, STRICT_ITEM
 from .._values._state import Unstorable, Writer
 from ._refusals import Finding
@@ -32,7 +32,8 @@ class InitialLosses:
             writer.write(state)
         except Unstorable as error:
             self._failure = str(error)
-        self.attributes = reset_attributes(writer.recreated)
+        patterns = patterns_of(state)
+        self.attributes = reset_attributes({where: name for where, name in writer.recreated.items() if name not in patterns})
 
     def conditional_items(self) -> Iterator[str]:
         """Yields the items by which the class's schema differs in such a group, and any reason why it cannot run there."""

@@ -85,6 +85,11 @@ def settings_of(instance: Any) -> dict[str, Any]:
     return {name: value for name, value in attributes_of(instance).items() if isinstance(value, (re.Pattern, pathlib.PurePath, datetime.tzinfo))}
 
 
+def patterns_of(instance: Any) -> set[str]:
+    """Returns the attributes that hold a compiled pattern. Like code, such a setting is the same on every server."""
+    return {name for name, value in attributes_of(instance).items() if type(value) is re.Pattern}
+
+
 def defaultdicts_in(t: Type, instance: Any, attributes: bool) -> Iterator[defaultdict[Any, Any]]:
     """Yields the defaultdicts in fields and perhaps in attributes, also those of nested objects. It does not look
     into containers, because every query would then take as long as the state is large."""

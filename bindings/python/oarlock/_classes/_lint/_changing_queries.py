@@ -5,13 +5,14 @@ from __future__ import annotations
 import ast
 import copy
 import dataclasses
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Optional
 
 from ..._table import Table
 from ..._values._types import Type
 from .._functions import called_name, is_cached, mangled, member_of, resolve
 from .._refusals import Finding
+from ._default_dicts import DEFAULT_DICT, default_dict_depths, inserting_reads
 from ._flow import NOTHING, Fact, Facts, Flow, Frame, is_called_by, subject_of
 from ._inference import Program
 from ._search import Body, Search
@@ -28,10 +29,11 @@ _COPY = "copy of "  # It precedes the name of a shallow copy, whose fields hold 
 
 def changed_fields(program: Program) -> Iterator[Finding]:
     """Explains each field that a query changes."""
+    depths = default_dict_depths(program) if program.queries else {}
     for query in program.queries:
         search = Search(program)
         entered = search.enter(query)
-        flow = _StoredValues(program, {name for body in search.bodies for name in _assignable_names(body)})
+        flow = _StoredValues(program, {name for body in search.bodies for name in _assignable_names(body)}, depths)
         for body in entered:
             flow.read(body, [frozenset([Fact(_OBJECT)])])
         places = {name: frame.body.place(node) for frame in flow.frames for node in frame.facts for name in flow.changed_by(node, frame)}
@@ -39,8 +41,15 @@ def changed_fields(program: Program) -> Iterator[Finding]:
             yield Finding(
                 str(query),
                 f"the query {query} changes the field {name} on one server, so the replicas can diverge: change it only in commands, and let the "
-                f'query use sorted() or copy.deepcopy(). For a mere cache, pass local=["{name}"] to @oarlock.replicated. '
-                f"If a cluster already has the field, list it in dropped, and give the cache a new name. See {place}",
+                f"query use sorted() or copy.deepcopy(). Keep a cache in a new attribute that `local` lists. See {place}",
+                name,
+            )
+        for name, place in sorted(inserting_reads(flow.frames, entered).items()):
+            yield Finding(
+                str(query),
+                f"the query {query} reads a key of a defaultdict inside the field {name}. That inserts a missing key on one server, so the "
+                f"replicas can diverge: read it with get(). See {place}",
+                name,
             )
 
 
@@ -55,19 +64,24 @@ def _assignable_names(body: Body) -> Iterator[str]:
 
 class _StoredValues(Flow):
     """Follows the values of the state. It leaves out tables, which refuse a query's write themselves. A shallow copy may
-    have its own value in each attribute that is ``assignable``."""
+    have its own value in each attribute that is ``assignable``. ``depths`` is the result of ``default_dict_depths``."""
 
-    def __init__(self, program: Program, assignable: set[str]) -> None:
+    def __init__(self, program: Program, assignable: set[str], depths: Mapping[str, set[int]]) -> None:
         super().__init__()
-        self._program = program
+        self._program, self._depths = program, depths
         self._shared = {field.name for t in program.types.values() for field in t.fields} - assignable
 
     def items(self, facts: Facts) -> Facts:
         return frozenset(Fact(name, max(depth - 1, 0)) for name, depth in facts if _is_stored(name) or depth)
 
     def source(self, node: ast.AST, frame: Frame) -> Facts:
+        if (owner := _owner_of_dict(node, frame.body)) is not None:
+            key = _constant_key(node, frame.body)
+            return frozenset(map(Fact, self._fields_of(owner, key or "__dict__", frame, is_write=True)))
         if isinstance(node, ast.Attribute):
-            return frozenset(map(Fact, self._fields_of(node.value, mangled(frame.body.function, node.attr), frame, is_write=False)))
+            attribute = mangled(frame.body.function, node.attr)
+            fields = self._fields_of(node.value, attribute, frame, is_write=False)
+            return frozenset([*map(Fact, fields), *(Fact(DEFAULT_DICT + name, depth) for name in fields for depth in self._depths.get(attribute, ()))])
         if isinstance(node, ast.Call) and (subject := subject_of(node, frame.body)) and self._copies_shallowly(node, subject, frame.body):
             return frozenset(Fact(_COPY + name.removeprefix(_COPY)) for name in frame.names(subject))
         return NOTHING
@@ -121,7 +135,7 @@ class _StoredValues(Flow):
     def _fields_of(self, owner: ast.AST, attribute: str, frame: Frame, is_write: bool) -> list[str]:
         """Returns the fields that hold an attribute, or nothing if no snapshot does."""
         is_shared = not is_write and attribute in self._shared
-        names = [name.removeprefix(_COPY) for name in frame.names(owner) if is_shared or not name.startswith(_COPY)]
+        names = [name.removeprefix(_COPY) for name in frame.names(owner) if name == _OBJECT or _is_stored(name) or (is_shared and name.startswith(_COPY))]
         if not names:
             return []
         known = [(value.cls, self._program.types[value.cls]) for value in self._program.objects(frame.body.of(owner))]
@@ -131,7 +145,21 @@ class _StoredValues(Flow):
 
 
 def _is_stored(name: str) -> bool:
-    return name != _OBJECT and not name.startswith(_COPY)
+    return name != _OBJECT and not name.startswith((_COPY, DEFAULT_DICT))
+
+
+def _owner_of_dict(node: ast.AST, body: Body) -> Optional[ast.AST]:
+    """Returns the object in ``vars(user)`` or ``user.__dict__``. That dict is no copy, so a write to it changes the object."""
+    if isinstance(node, ast.Call) and ast.unparse(node.func) == "vars" and "vars" not in body.names and node.args:
+        return node.args[0]
+    return node.value if isinstance(node, ast.Attribute) and node.attr == "__dict__" else None
+
+
+def _constant_key(node: ast.AST, body: Body) -> str:
+    """Returns the key in ``node["key"]`` or ``node.setdefault("key")``, or ""."""
+    parent = body.parents[node]
+    keys = [parent.slice] if isinstance(parent, ast.Subscript) else getattr(body.parents[parent], "args", []) if isinstance(parent, ast.Attribute) else []
+    return str(keys[0].value) if isinstance(keys, list) and keys and isinstance(keys[0], ast.Constant) else ""
 
 
 def _extends_list(statement: ast.AugAssign) -> bool:

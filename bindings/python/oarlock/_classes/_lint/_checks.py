@@ -10,6 +10,7 @@ from ._changing_queries import changed_fields
 from ._context_variables import inherited_variables
 from ._determinism import varying_values
 from ._inference import Program
+from ._members import assigned_patterns, hidden_methods
 from ._outside_state import broken_locals, changed_variables
 from ._references import fragile_references
 from ._set_order import ordered_sets
@@ -24,6 +25,8 @@ CHECKS: tuple[Callable[[Program], Iterable[Finding]], ...] = (
     changed_fields,
     broken_locals,
     changed_variables,
+    assigned_patterns,
+    hidden_methods,
 )
 
 

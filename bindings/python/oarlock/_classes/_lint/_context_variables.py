@@ -12,6 +12,7 @@ from typing import Optional
 from .._functions import resolve
 from .._refusals import Finding
 from ._inference import Program
+from ._logged_values import LoggedValues
 from ._search import Body, Search
 
 _DECIMAL_SETTINGS = ("prec", "rounding", "Emin", "Emax", "capitals", "clamp", "traps")
@@ -31,24 +32,26 @@ def changed_decimal_context() -> Iterator[Finding]:
 
 def inherited_variables(program: Program) -> Iterator[Finding]:
     """Explains each context variable, or attribute of a ``threading.local``, that a method reads and has not set."""
+    logged = LoggedValues(program)
     for method in (*program.commands, *program.queries):
         search = Search(program, every_object=True)
-        search.enter(method)
-        first_uses = [_first_uses(body) for body in search.bodies]
+        logged.add(search.enter(method), search.bodies)
+        first_uses = [_first_uses(body, logged) for body in search.bodies]
         is_set = {key for uses in first_uses for key, (_, sets) in uses.items() if sets}
         for name in sorted({name for uses in first_uses for key, (name, _) in uses.items() if key not in is_set}):
             yield Finding(
                 str(method),
                 f"the {method.kind} {method} reads the context variable {name}, but a server has neither its caller's value nor that "
                 "of an earlier call: take the value as an argument, or keep it in a field",
+                name,
             )
 
 
-def _first_uses(body: Body) -> dict[tuple[int, str], tuple[str, bool]]:
+def _first_uses(body: Body, logged: LoggedValues) -> dict[tuple[int, str], tuple[str, bool]]:
     """Returns the name of each variable, and whether the function sets it before it reads it."""
     found: dict[tuple[int, str], tuple[str, bool]] = {}
     for node in body.nodes:
-        if (use := _use(node, body)) is not None and not body.is_logged(node):
+        if (use := _use(node, body)) is not None and not body.is_logged(node) and (use[1][1] or not logged.is_only_logged(node, body)):
             found.setdefault(*use)
     return found
 

@@ -37,9 +37,10 @@ _ARGUMENTS_MIN: dict[Any, int] = {
 
 def varying_values(program: Program) -> Iterator[Finding]:
     """Explains each value that differs between servers."""
+    logged = LoggedValues(program)
     for command in program.commands:
         search = Search(program)
-        logged = LoggedValues(search.bodies, search.enter(command))
+        logged.add(search.enter(command), search.bodies)
         named = set()
         for reached in search.reached:
             called, field = reached.called, reached.field
@@ -53,18 +54,21 @@ def varying_values(program: Program) -> Iterator[Finding]:
             factory = _factory_for(call, reached.site[0].variables) if call and reached.site else _name_of(called) if field else ""
             if factory.startswith("__attr_factory"):  # The source is that of a constructor which attrs has generated.
                 factory = _name_of(called)
-            yield _explain(command, f"{cause} {called.__qualname__}()", factory, field, reached.site[0].place(reached.site[1]) if reached.site else "")
+            place = reached.site[0].place(reached.site[1]) if reached.site else ""
+            yield _explain(command, f"{cause} {called.__qualname__}()", factory, field, place)._replace(detail=field or called.__name__)
         for cls, name in dict.fromkeys(search.omitted):
             for call, file in _calls_in_default(cls, name, program):
                 field = f"{cls.__name__}.{name}"
                 cause = f"takes {field} from a default that calls {ast.unparse(call)} at the import"
-                yield _explain(command, cause, _factory_for(call, set()), field, f"{file}:{call.lineno}")
+                yield _explain(command, cause, _factory_for(call, set()), field, f"{file}:{call.lineno}")._replace(detail=field)
         for body in search.bodies:
-            for node in [node for node in body.nodes if body.function.__name__ != "__hash__" and _hashes_text(node, body)][:1]:
+            hashes = [node for node in body.nodes if body.function.__name__ != "__hash__" and _hashes_text(node, body)]
+            for node in [node for node in hashes if not logged.is_only_logged(node, body)][:1]:
                 yield Finding(
                     str(command),
                     f"the {command.kind} {command} calls hash() for a text, which gives each process another value, "
                     f"so the replicas can diverge: use zlib.crc32 or hashlib. See {body.place(node)}",
+                    "hash",
                 )
 
 

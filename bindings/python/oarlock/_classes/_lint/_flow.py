@@ -10,13 +10,14 @@ import itertools
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple, Optional
 
-from .._functions import bases_of, called_name, functions_in, resolve, unwrap
+from .._functions import bases_of, called_name, functions_in, layers_of, resolve, unwrap
 from ._inference import CONTAINERS_MAX
 from ._search import CONSTRUCTORS, Body
 
 _ONE_ITEM = frozenset(("get", "pop", "popleft", "setdefault", "min", "max", "next"))
 _SAME_ITEMS = frozenset(("copy", "values", "list", "tuple", "dict", "deque", "sorted", "reversed", "iter", "islice"))
 _LOOPS = (ast.For, ast.comprehension)
+_EXITS = (ast.Return, ast.Raise, ast.Continue, ast.Break)
 
 
 class Fact(NamedTuple):
@@ -42,7 +43,7 @@ class Frame:
         self.body, self.facts = body, dict[ast.AST, Facts]()
         self._flags = {name: flag for name, flag in flags.items() if not any(_is_store_of(name, node) for node in body.nodes)}
         # The assignments to each variable so far, each with the code in which it replaces the earlier ones.
-        self._assignments: dict[str, list[tuple[list[ast.AST], Facts]]] = {name: [([], facts)] for name, facts in arguments.items()}
+        self._assignments: dict[str, list[tuple[Sequence[ast.AST], Facts]]] = {name: [([], facts)] for name, facts in arguments.items()}
 
     def of(self, node: Optional[ast.AST]) -> Facts:
         """Returns what is known of an expression that has been read."""
@@ -72,7 +73,15 @@ class Frame:
         """Records an assignment. One that does not replace the value, such as ``+=``, only adds facts."""
         self._assignments.setdefault(target.id, []).append((self._scope(target) if replaces else [], facts))
 
-    def _scope(self, target: ast.Name) -> list[ast.AST]:
+    def merge_branches(self, statement: ast.AST) -> None:
+        """After a compound statement, forgets the earlier values of each variable that all its branches replace."""
+        branches = [branch for branch in _branches(statement) if not (branch and isinstance(branch[-1], _EXITS))]
+        for assignments in self._assignments.values() if branches else ():
+            last = [max((at for at, (scope, _) in enumerate(assignments) if scope is branch), default=-1) for branch in branches]
+            if min(last) >= 0:
+                assignments.append((self._scope(statement), NOTHING.union(*(facts for _, facts in assignments[min(last) :]))))
+
+    def _scope(self, target: ast.AST) -> list[ast.AST]:
         statement = next(node for node in self.outwards(target) if isinstance(node, (ast.stmt, ast.comprehension, ast.Lambda)))
         if isinstance(statement, ast.comprehension):
             return [self.body.parents[statement]]
@@ -99,6 +108,16 @@ class Frame:
             deciding = isinstance(test.op, ast.Or)
             return deciding if deciding in map(self._truth, test.values) else None
         return self._flags.get(test.id) if isinstance(test, ast.Name) else None
+
+
+def _branches(statement: ast.AST) -> list[list[ast.stmt]]:
+    """Returns blocks of which one has run to its end if the code after a statement runs."""
+    if isinstance(statement, ast.If):
+        return [statement.body, statement.orelse]
+    if isinstance(statement, ast.Try):
+        return [statement.body, *(handler.body for handler in statement.handlers)]
+    is_plain_with = isinstance(statement, ast.With) and not any(isinstance(item.context_expr, ast.Call) for item in statement.items)
+    return [getattr(statement, "body", [])] if is_plain_with else []  # A call may be that of suppress.
 
 
 def _statements(node: ast.AST) -> list[ast.AST]:
@@ -136,6 +155,7 @@ class Flow:
             for node in body.nodes:
                 if not frame.is_skipped(node):
                     frame.facts[node] = self._follow_calls(node, frame) | self._passed_on(node, frame) | self.source(node, frame)
+                    frame.merge_branches(node)
             self.frames.append(frame)
             self._results[key] = NOTHING.union(*(frame.of(node.value) for node in frame.facts if isinstance(node, ast.Return)))
         return self._results[key]
@@ -191,32 +211,37 @@ class Flow:
 
     def _call(self, call: ast.Call, callee: Body, frame: Frame) -> Facts:
         function, code = callee.function, callee.function.__code__
-        given: list[Optional[ast.AST]] = list(itertools.takewhile(lambda node: not isinstance(node, ast.Starred), call.args))
-        is_complete = len(given) == len(call.args) and all(keyword.arg for keyword in call.keywords)
-        receiver = call.func.value if isinstance(call.func, ast.Attribute) else None
-        if isinstance(receiver, ast.Call) and called_name(receiver) == "super":
-            own = frame.body.function.__code__.co_varnames[0]
-            receiver = ast.Name(own, ast.Load())
-            frame.facts[receiver] = frame.variable(receiver)
-        is_through_class = isinstance(receiver, ast.Name) and receiver.id not in frame.body.variables and bases_of(resolve(receiver, frame.body.names))
-        if callee.takes_class or (code.co_name == "__init__" and called_name(call) != "__init__"):
-            given.insert(0, None)
-        elif callee.owner is not None and not is_through_class:
-            given.insert(0, receiver)
-        positional = code.co_varnames[: code.co_argcount]
-        arguments = {**dict(zip(positional, given)), **{keyword.arg: keyword.value for keyword in call.keywords if keyword.arg}}
+        positional, arguments = code.co_varnames[: code.co_argcount], arguments_of(call, callee, frame.body)
+        for name, node in arguments.items():
+            if isinstance(node, ast.Call) and called_name(node) == "super":
+                arguments[name] = receiver = ast.Name(frame.body.function.__code__.co_varnames[0], ast.Load())
+                frame.facts[receiver] = frame.variable(receiver)
+        is_complete = not any(isinstance(node, ast.Starred) for node in call.args) and all(keyword.arg for keyword in call.keywords)
         defaults = {**dict(zip(reversed(positional), reversed(function.__defaults__ or ()))), **(function.__kwdefaults__ or {})} if is_complete else {}
         constants = {**defaults, **{name: node.value if isinstance(node, ast.Constant) else ... for name, node in arguments.items()}}
         flags = [(name, bool(value)) for name, value in constants.items() if value is None or type(value) is bool]
         return self.read(callee, (), [(name, frame.of(node)) for name, node in arguments.items()], flags)
 
 
+def arguments_of(call: ast.Call, callee: Body, body: Body) -> dict[str, Optional[ast.AST]]:
+    """Returns the expression that a call gives for each parameter or keyword, as far as it unpacks nothing."""
+    code = callee.function.__code__
+    given: list[Optional[ast.AST]] = list(itertools.takewhile(lambda node: not isinstance(node, ast.Starred), call.args))
+    receiver = call.func.value if isinstance(call.func, ast.Attribute) else None
+    is_through_class = isinstance(receiver, ast.Name) and receiver.id not in body.variables and bases_of(resolve(receiver, body.names))
+    if callee.takes_class or (unwrap(callee.function).__code__.co_name == "__init__" and called_name(call) != "__init__"):
+        given.insert(0, None)
+    elif callee.owner is not None and not is_through_class:
+        given.insert(0, receiver)
+    return {**dict(zip(code.co_varnames[: code.co_argcount], given)), **{keyword.arg: keyword.value for keyword in call.keywords if keyword.arg}}
+
+
 def is_called_by(call: ast.Call, callee: Body, body: Body) -> bool:
     """Reports whether a function gets the arguments of a call. A key, a factory or an operator does not."""
-    called, name = resolve(call.func, body.names), callee.function.__code__.co_name
+    called, name = resolve(call.func, body.names), callee.function.__name__ if callee.wrapped else callee.function.__code__.co_name
     if bases_of(called):
         return name == CONSTRUCTORS[0] and callee.owner is called
-    return name == called_name(call) or callee.function in map(unwrap, functions_in(called))
+    return name == called_name(call) or any(callee.function in layers_of(function) for function in functions_in(called))
 
 
 def subject_of(call: ast.Call, body: Body) -> Optional[ast.AST]:

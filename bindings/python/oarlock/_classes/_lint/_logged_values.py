@@ -1,4 +1,4 @@
-"""Tells whether a value reaches nothing but log messages.
+"""Tells whether a value reaches nothing but logs and metrics (design/python.md#common-mistakes).
 
 Its answer lets a class pass, so unlike ``_flow``, it counts a use that leaves a doubt against the value. It runs no code of
 the application.
@@ -7,77 +7,277 @@ the application.
 from __future__ import annotations
 
 import ast
+import collections
+import enum
+from collections.abc import Callable, Iterable
+from typing import Any, Optional
 
-from .._functions import called_name
-from ._flow import is_called_by
+from ..._values._forms import FORMS
+from ..._values._types import SCALARS
+from .._functions import bases_of, called_name, resolve
+from ._flow import arguments_of, is_called_by
+from ._inference import UNKNOWN, Program
+from ._outside_objects import OutsideObjects, Place, steps
 from ._search import Body
 
-# These functions and methods change nothing.
-_READING = frozenset((
-    "abs", "bool", "float", "format", "int", "isinstance", "len", "max", "min", "repr", "round", "str", "startswith", "endswith", "lower", "upper",
-    "astimezone", "date", "hex", "isoformat", "strftime", "timedelta", "timestamp", "total_seconds", "getLogger",
-    "monotonic", "monotonic_ns", "now", "perf_counter", "perf_counter_ns", "time", "time_ns", "utcnow", "uuid4",
+# These functions and methods change nothing, and their results are immutable.
+_COMPUTING = frozenset((
+    "abs", "bool", "float", "format", "int", "isinstance", "len", "repr", "round", "str", "startswith", "endswith", "lower", "upper", "join", "dumps",
+    "astimezone", "date", "hex", "isoformat", "strftime", "timedelta", "timestamp", "total_seconds", "ctime", "gmtime", "localtime", "fromtimestamp",
+    "monotonic", "monotonic_ns", "now", "perf_counter", "perf_counter_ns", "process_time", "time", "time_ns", "utcnow", "uuid4", "isEnabledFor",
 ))  # fmt: skip
-_OPERATIONS = (ast.BinOp, ast.UnaryOp, ast.Compare, ast.FormattedValue, ast.JoinedStr, ast.Tuple, ast.List, ast.Dict, ast.keyword)
+_READING = _COMPUTING | {"max", "min", "sum", "list", "sorted", "getLogger", "LoggerAdapter", "bind"}
+_DRAWING = frozenset(("random", "randint", "randrange", "uniform", "token_hex"))  # Their results are immutable too.
+_DISPLAYS = (ast.Tuple, ast.List, ast.Dict)
+_OPERATIONS = (ast.BinOp, ast.UnaryOp, ast.Compare, ast.FormattedValue, ast.JoinedStr, ast.keyword, *_DISPLAYS)
+_COMPREHENSIONS = (ast.ListComp, ast.GeneratorExp, ast.comprehension)
 _HARMLESS = (
-    *_OPERATIONS, ast.Constant, ast.Name, ast.Attribute, ast.BoolOp, ast.IfExp, ast.If, ast.Expr, ast.Pass, ast.Slice,
+    *_OPERATIONS, *_COMPREHENSIONS, ast.Constant, ast.Name, ast.Attribute, ast.BoolOp, ast.IfExp, ast.If, ast.Expr, ast.Pass, ast.Slice,
     ast.operator, ast.unaryop, ast.cmpop, ast.boolop,
 )  # fmt: skip
-
-
-def has_no_effect(node: ast.AST, body: Body) -> bool:
-    """Reports whether code only reads and logs. A lookup with brackets may fill a ``defaultdict``."""
-    if isinstance(node, ast.Call):
-        is_lookup = called_name(node) == "get" and any(not isinstance(key, ast.Constant) for key in node.args[:1])  # The get of a queue removes an item.
-        is_harmless = is_lookup or called_name(node) in _READING or body.is_log_call(node)
-    else:
-        is_harmless = isinstance(node.slice, ast.Slice) if isinstance(node, ast.Subscript) else isinstance(node, _HARMLESS)
-    return is_harmless and not body.callees.get(node) and all(has_no_effect(child, body) for child in body.children(node))
+_ASSIGNMENTS = (ast.Assign, ast.AnnAssign, ast.AugAssign)
 
 
 class LoggedValues:
-    """``bodies`` is all that one command runs, and ``entered`` is the command's own code."""
+    """A *metric* is any place outside the state whose own data reaches nothing but logs and metrics."""
 
-    def __init__(self, bodies: list[Body], entered: list[Body]) -> None:
-        self._bodies, self._entered = bodies, entered
-        self._open: set[tuple[Body, ast.AST]] = set()
+    def __init__(self, program: Program) -> None:
+        self._objects = OutsideObjects(program)
+        self.is_log_call = self._objects.is_log_call
+        self._known: set[Body] = set()
+        self._entered: set[Body] = set()
+        self._callers: dict[Body, list[tuple[ast.AST, Body]]] = collections.defaultdict(list)
+        self._assumed: dict[object, None] = {}
+        self._refuted: set[object] = set()
+
+    def add(self, entered: list[Body], bodies: list[Body]) -> None:
+        """Takes all that a Search has read. ``entered`` is the code that servers call."""
+        self._entered.update(entered)
+        for body in (body for body in bodies if body not in self._known):
+            self._known.add(body)
+            for node, callees in body.callees.items():
+                for callee in callees:
+                    self._callers[callee].append((node, body))
+
+    def _holds(self, claim: object, test: Callable[[], bool]) -> bool:
+        """A claim may depend on itself, as in ``t = now() - t``. Its other conditions then decide."""
+        if claim in self._assumed or claim in self._refuted:
+            return claim in self._assumed
+        count, self._assumed[claim] = len(self._assumed), None
+        if test():
+            return True
+        while len(self._assumed) > count:  # These may rest on the claim.
+            self._assumed.popitem()
+        self._refuted.add(claim)
+        return False
+
+    # ---- Where a value goes ----
 
     def is_only_logged(self, node: ast.AST, body: Body) -> bool:
-        """Reports whether the value of an expression decides nothing but what is logged."""
-        if (body, node) in self._open:  # As in t = now() - t. The other uses decide.
-            return True
-        self._open.add((body, node))
-        is_logged = self._is_use_logged(node, body.parents.get(node), body)
-        self._open.remove((body, node))
-        return is_logged
+        """Reports whether the value of an expression decides nothing but what is logged or measured."""
+        return self._holds(("logged", body, node), lambda: self._is_use_logged(node, body.parents.get(node), body))
 
     def _is_use_logged(self, node: ast.AST, parent: object, body: Body) -> bool:
+        if isinstance(parent, ast.Call):
+            return self._is_call_logged(node, parent, body)
         if not isinstance(parent, ast.AST) or body.callees[parent]:
             return False
-        if isinstance(parent, ast.Call):
-            is_message = body.is_log_call(parent) and isinstance(body.parents[parent], ast.Expr)
-            return is_message or (called_name(parent) in _READING and self.is_only_logged(parent, body))
+        if isinstance(parent, ast.keyword):
+            return isinstance(call := body.parents[parent], ast.Call) and self._is_call_logged(node, call, body)
         if isinstance(parent, ast.If):
-            return all(has_no_effect(statement, body) for statement in (*parent.body, *parent.orelse))
-        if isinstance(parent, (ast.BoolOp, ast.IfExp)):  # The value may decide whether the other operands run.
-            return all(other is node or has_no_effect(other, body) for other in body.children(parent)) and self.is_only_logged(parent, body)
-        if isinstance(parent, (ast.Assign, ast.AnnAssign)):
-            return all(self._is_variable_logged(target, body) for target in (parent.targets if isinstance(parent, ast.Assign) else [parent.target]))
+            return all(self.has_no_effect(statement, body) for statement in (*parent.body, *parent.orelse)) or self._only_logs(body)
+        if isinstance(parent, (ast.BoolOp, ast.IfExp, *_COMPREHENSIONS)):  # The value may decide whether the other operands run.
+            return all(other is node or self.has_no_effect(other, body) for other in body.children(parent)) and self.is_only_logged(parent, body)
+        if isinstance(parent, _ASSIGNMENTS):
+            return self._is_assignment_logged(parent, body)
+        if isinstance(parent, ast.withitem):
+            target = parent.optional_vars
+            return self._is_metric(node, body) and (target is None or (isinstance(target, ast.Name) and self._are_uses_logged(target.id, body)))
         if isinstance(parent, ast.Return):
             return self._is_result_logged(parent, body)
-        is_part = isinstance(parent, (ast.Attribute, ast.Subscript)) and node is parent.value and isinstance(parent.ctx, ast.Load)
-        return (is_part or isinstance(parent, _OPERATIONS)) and self.is_only_logged(parent, body)
+        if isinstance(parent, (ast.Attribute, ast.Subscript)):
+            if not isinstance(parent.ctx, ast.Load):
+                return self._is_write_logged(parent, body)
+            return (node is parent.value or self._is_metric(parent, body)) and self.is_only_logged(parent, body)
+        return isinstance(parent, (*_OPERATIONS, ast.Starred)) and self.is_only_logged(parent, body)
 
-    def _is_variable_logged(self, target: ast.AST, body: Body) -> bool:
-        if not isinstance(target, ast.Name) or target.id not in body.variables or "locals" in body.function.__code__.co_names:
+    def _is_call_logged(self, node: ast.AST, call: ast.Call, body: Body) -> bool:
+        is_unused, callees = isinstance(body.parents[call], ast.Expr), body.callees[call]
+        if is_unused and not (callees and body.is_log_call(call)) and self.is_log_call(call, body):
+            return True
+        if not callees and called_name(call) in _READING and self.is_only_logged(call, body):
+            return True
+        if self._is_measurement(call, body):
+            return is_unused or self.is_only_logged(call, body)
+        is_guessed = resolve(call.func, body.names) is None and bool(body.of(getattr(call.func, "value", call)) & UNKNOWN)
+        return bool(callees) and not is_guessed and all(self._is_argument_logged(node, call, callee, body) for callee in callees)
+
+    def _is_argument_logged(self, node: ast.AST, call: ast.Call, callee: Body, body: Body) -> bool:
+        signature = getattr(callee.definition, "args", None)
+        if signature is None or node is call.func or not is_called_by(call, callee, body) or any(isinstance(a, ast.Starred) for a in call.args):
             return False
-        uses = [node for node in body.nodes if isinstance(node, ast.Name) and node.id == target.id and isinstance(node.ctx, ast.Load)]
-        return bool(uses) and all(self.is_only_logged(use, body) for use in uses)
+        parameters = {parameter.arg for parameter in (*signature.posonlyargs, *signature.args, *signature.kwonlyargs)}
+        name = next((name for name, given in arguments_of(call, callee, body).items() if given is node and name in parameters), None)
+        rest = signature.vararg if node in call.args else signature.kwarg if body.parents[node].arg else None
+        variable = name or (rest.arg if rest else "")
+        return bool(variable) and self._are_uses_logged(variable, callee)
+
+    def _is_assignment_logged(self, statement: Any, body: Body) -> bool:
+        for target in statement.targets if isinstance(statement, ast.Assign) else [statement.target]:
+            if not isinstance(target, ast.Name) or target.id not in body.variables:
+                is_logged = self._is_write_logged(target, body)
+            else:  # With +=, the variable may be another name for a stored list.
+                is_own = not isinstance(statement, ast.AugAssign) or self._is_detached(target, body)
+                is_logged = is_own and bool(_loads(target.id, body)) and self._are_uses_logged(target.id, body)
+            if not is_logged:
+                return False
+        return True
+
+    def _are_uses_logged(self, variable: str, body: Body) -> bool:
+        return "locals" not in body.function.__code__.co_names and all(self.is_only_logged(use, body) for use in _loads(variable, body))
 
     def _is_result_logged(self, statement: ast.AST, body: Body) -> bool:
         while not isinstance(statement, (ast.FunctionDef, ast.AsyncFunctionDef)):
             statement = body.parents[statement]
-        if statement in body.parents or body in self._entered:  # The calls of an inner function are not known.
+        if statement in body.parents or body in self._entered or not self._callers[body]:  # The calls of an inner function are not known.
             return False
-        calls = [(node, caller) for caller in self._bodies for node, callees in caller.callees.items() if body in callees]
-        return bool(calls) and all(isinstance(node, ast.Call) and is_called_by(node, body, caller) and self.is_only_logged(node, caller) for node, caller in calls)
+        for node, caller in self._callers[body]:
+            is_property = isinstance(node, ast.Attribute) and node.attr == body.function.__name__
+            if not (is_property or (isinstance(node, ast.Call) and is_called_by(node, body, caller))) or not self.is_only_logged(node, caller):
+                return False
+        return True
+
+    # ---- Code without effects ----
+
+    def has_no_effect(self, node: ast.AST, body: Body) -> bool:
+        """Reports whether code only reads, logs and measures. A lookup with brackets may fill a ``defaultdict``."""
+        callees = body.callees.get(node, [])
+        if isinstance(node, ast.Call):
+            is_lookup = called_name(node) == "get" and any(not isinstance(key, ast.Constant) for key in node.args[:1])  # The get of a queue removes an item.
+            if callees and self.is_log_call(node, body) == body.is_log_call(node):
+                is_harmless = resolve(node.func, body.names) is not None and all(map(self._only_logs, callees))
+            else:
+                is_harmless = is_lookup or called_name(node) in _READING or self.is_log_call(node, body)
+            is_harmless = is_harmless or self._is_measurement(node, body)
+        elif isinstance(node, _ASSIGNMENTS):
+            is_harmless = not callees and self._is_assignment_logged(node, body)
+        elif isinstance(node, ast.Subscript):
+            is_harmless = not callees and (isinstance(node.slice, ast.Slice) or self._is_metric(node, body))
+        else:
+            is_harmless = not callees and isinstance(node, (*_HARMLESS, ast.Starred))
+        return is_harmless and all(self.has_no_effect(child, body) for child in body.children(node))
+
+    def _only_logs(self, body: Body) -> bool:
+        """Reports whether a helper has neither an effect nor a result."""
+
+        def is_harmless(statement: ast.AST) -> bool:
+            if isinstance(statement, ast.If) and not body.callees[statement]:
+                return all(map(is_harmless, body.children(statement)))
+            return statement.value is None if isinstance(statement, ast.Return) else self.has_no_effect(statement, body)
+
+        definition = body.definition
+        return isinstance(definition, ast.FunctionDef) and self._holds(("silent", body), lambda: all(map(is_harmless, definition.body)))
+
+    # ---- Metrics ----
+
+    def _is_measurement(self, call: ast.Call, body: Body) -> bool:
+        """Recognizes a call on a metric that gets nothing through which it could change the state."""
+        places = self._metrics_in(call.func, body)
+        if not places or any(self._objects.may_raise(place, called_name(call)) for place in places):
+            return False
+        return all(self._is_detached(argument, body) for argument in (*call.args, *call.keywords))
+
+    def _is_write_logged(self, target: ast.AST, body: Body) -> bool:
+        statement = body.parents[target]
+        if not isinstance(statement, _ASSIGNMENTS) or len(getattr(statement, "targets", ())) > 1:  # A field may be the other target.
+            return isinstance(statement, ast.Delete) and self._is_metric(target, body)
+        return self._is_metric(target, body) and (statement.value is None or self._is_detached(statement.value, body))
+
+    def _is_metric(self, node: ast.AST, body: Body) -> bool:
+        return bool(self._metrics_in(node, body))
+
+    def _metrics_in(self, node: ast.AST, body: Body, seen: frozenset[str] = frozenset()) -> list[Place]:
+        """Returns the metrics that an expression begins with, or nothing if it may begin with anything else."""
+        path = list(steps(node))
+        place = next(filter(None, (self._objects.place(step, body) for step in reversed(path))), None)
+        if place is not None:
+            return [place] if self._holds(("metric", place.key), lambda: self._is_never_read(place)) else []
+        name = getattr(path[-1], "id", "")
+        if name in seen or name not in body.variables or _is_parameter(name, body):
+            return []
+        found = [self._metrics_in(value, body, seen | {name}) if value else [] for value in _assigned_values(name, body)]
+        return [place for places in found for place in places] if all(found) else []
+
+    def _is_never_read(self, place: Place) -> bool:
+        entered, bodies, _ = self._objects.code
+        self.add(entered, bodies)
+        for node, body in self._objects.uses.get(place.key, ()):
+            is_read = isinstance(getattr(node, "ctx", None), ast.Load)
+            if not (self.is_only_logged(node, body) if is_read else self._is_write_logged(node, body)):
+                return False
+        return True
+
+    def _is_detached(self, node: ast.AST, body: Body) -> bool:
+        """Reports whether a value neither is nor holds a mutable part of the state, and never becomes one."""
+        if self._is_immutable(node, body) or self._is_metric(node, body):
+            return True
+        if isinstance(node, ast.Name) and node.id in body.variables:
+            return self._holds(
+                ("detached", body, node.id), lambda: self._is_each_value(self._is_detached, node.id, body) and self._are_uses_logged(node.id, body)
+            )
+        if isinstance(node, ast.Call):  # It may create an object, or take one from a global.
+            is_new = bool(bases_of(resolve(node.func, body.names))) or ast.unparse(node.func) in ("dict", "list", "max", "min")
+            is_library = not body.callees[node] and resolve(node.func, body.names) is not None
+            return (is_new or is_library) and all(self._is_detached(argument, body) for argument in (*node.args, *node.keywords))
+        parts = (child for child in body.children(node) if isinstance(child, ast.expr))
+        return isinstance(node, (*_OPERATIONS, ast.IfExp, ast.BoolOp)) and all(self._is_detached(part, body) for part in parts)
+
+    def _is_immutable(self, node: ast.AST, body: Body) -> bool:
+        if isinstance(node, (ast.Constant, ast.JoinedStr, ast.Compare)) or all(not value.around and _is_scalar(value.cls) for value in body.of(node)):
+            return True
+        if isinstance(node, (ast.BinOp, ast.UnaryOp, ast.IfExp, ast.BoolOp)):
+            parts = [node.body, node.orelse] if isinstance(node, ast.IfExp) else [child for child in body.children(node) if isinstance(child, ast.expr)]
+            is_number = isinstance(getattr(node, "op", None), (ast.Sub, ast.Div, ast.FloorDiv, ast.Mod, ast.Pow)) and not body.callees[node]
+            return is_number or all(self._is_immutable(part, body) for part in parts)
+        if isinstance(node, ast.Call):
+            if callees := body.callees[node]:
+                results = [(result.value, callee) for callee in callees for result in callee.nodes if isinstance(result, ast.Return) and result.value]
+                return self._holds(("immutable", body, node), lambda: bool(results) and all(self._is_immutable(*result) for result in results))
+            return called_name(node) in _COMPUTING or called_name(node) in _DRAWING
+        if isinstance(node, ast.Name) and node.id in body.variables:
+            return self._holds(("immutable", body, node.id), lambda: self._is_each_value(self._is_immutable, node.id, body))
+        if isinstance(node, (ast.Name, ast.Attribute)) and (value := resolve(node, body.names)) is not None:
+            return isinstance(node, ast.Name) and _is_scalar(type(value))
+        return isinstance(node, ast.Attribute) and (node.attr in ("__name__", "__qualname__") or self._is_immutable(node.value, body))
+
+    def _is_each_value(self, test: Callable[[ast.AST, Body], bool], variable: str, body: Body) -> bool:
+        """Tests all that a variable gets. An argument from a caller passes if nothing is known of its type."""
+        values = [(value, body) for value in _assigned_values(variable, body)]
+        if _is_parameter(variable, body) and body in self._entered:
+            if any(value.around or not (value.cls is Any or _is_scalar(value.cls)) for value in body.known.get(variable, UNKNOWN)):
+                return False
+        elif _is_parameter(variable, body):
+            if not self._callers[body]:
+                return False
+            for call, caller in self._callers[body]:
+                is_direct = isinstance(call, ast.Call) and is_called_by(call, body, caller)
+                values.append((arguments_of(call, body, caller).get(variable) if isinstance(call, ast.Call) and is_direct else None, caller))
+        return all(value is not None and test(value, owner) for value, owner in values)
+
+
+def _is_scalar(cls: Any) -> bool:
+    return any(cls is other for other in (*SCALARS, *FORMS)) or any(base is enum.Enum for base in bases_of(cls))
+
+
+def _is_parameter(name: str, body: Body) -> bool:
+    return any(isinstance(node, ast.arg) and node.arg == name for node in body.nodes)
+
+
+def _loads(name: str, body: Body) -> list[ast.Name]:
+    return [node for node in body.nodes if isinstance(node, ast.Name) and node.id == name and isinstance(node.ctx, ast.Load)]
+
+
+def _assigned_values(name: str, body: Body) -> Iterable[Optional[ast.AST]]:
+    """Returns the expression of each assignment to a variable, or None if it has none of its own."""
+    parents = (body.parents[node] for node in body.nodes if isinstance(node, ast.Name) and node.id == name and isinstance(node.ctx, ast.Store))
+    return [parent.value if isinstance(parent, _ASSIGNMENTS) else getattr(parent, "context_expr", None) for parent in parents]

@@ -93,7 +93,8 @@ class _Uses:
     def _place(self, node: ast.AST, body: Body) -> Optional[_Place]:
         code = body.function.__code__
         if isinstance(node, ast.Name):
-            is_outer = node.id in body.names and node.id not in body.variables
+            is_memo = node.id in code.co_freevars and body.wrapped and body.owner is None  # A decorator keeps the results of a function.
+            is_outer = node.id in body.names and node.id not in body.variables and not is_memo
             name = node.id if node.id in code.co_freevars else f"{body.function.__module__}.{node.id}"
             return _variable(name, body.names[node.id]) if is_outer else None
         if not isinstance(node, ast.Attribute):

@@ -20,9 +20,10 @@ from typing import Any, NamedTuple, Optional, Union
 from ..._values._objects import attributes_of
 from ..._values._types import Type, assigned_names
 from .._caller_defaults import CallerDefault, from_caller
-from .._functions import CONTAINER_METHODS, bases_of, called_name, functions_in, is_own, mangled, member_of, namespace, resolve, unwrap, visible_names
+from .._functions import CONTAINER_METHODS, bases_of, called_name, functions_in, is_own, layers_of, mangled, member_of, namespace, resolve, unwrap, visible_names
 from .._source import definition_of
 from ._implicit import ON_ITEMS, accessors, operands, special_methods, validators
+from ._imports import imported_names
 from ._inference import FOREIGN, NONE, REBUILT, RECEIVED, UNKNOWN, Entrance, Program, Value, Values, built_in_result, inside, items_of, literal, union
 
 CONSTRUCTORS = ("__init__", "__post_init__", "model_post_init")
@@ -49,8 +50,10 @@ class Body:
     def __init__(self, function: Any, owner: Any, takes_class: bool, arguments: _Arguments) -> None:
         code = function.__code__
         self.function, self.owner, self.takes_class = function, owner, takes_class
-        self.variables = {*code.co_varnames, *code.co_cellvars}
-        self.names = {**visible_names(function), **dict.fromkeys(self.variables)}
+        self.definition, self.wrapped = definition_of(function), layers_of(function)[1:]
+        imported = imported_names(self.definition, function.__globals__.get("__package__")) if self.definition else {}
+        self.variables = {*code.co_varnames, *code.co_cellvars} - imported.keys()
+        self.names = {**visible_names(function), **dict.fromkeys(self.variables), **imported}
         if code.co_argcount:
             self.names[code.co_varnames[0]] = owner  # Both self and cls stand for the class.
         self.nodes: dict[ast.AST, Values] = {}  # Those that may run.
@@ -206,8 +209,10 @@ class Search:
             owner = None
         elif takes_class or receiver:
             arguments = {0: receiver or UNKNOWN, **_shifted(arguments, 1)}
-        functions = [function for function in map(unwrap, functions_in(called)) if is_own(function, self._program.packages)]
-        return union([self._read_once(function, owner, takes_class, arguments) for function in functions]) or UNKNOWN
+        # The wrappers of decorators are read beside the function, because they pass on its arguments in *args.
+        layers = [layer for function in functions_in(called) for layer in layers_of(function) if is_own(layer, self._program.packages)]
+        results = {layer: self._read_once(layer, owner, takes_class, arguments) for layer in layers}
+        return union(result for layer, result in results.items() if unwrap(layer) is layer) or UNKNOWN
 
     def _read_once(self, function: Any, owner: Any, takes_class: bool, arguments: _Arguments) -> Values:
         results = self._results[function, id(owner), self._field, self._received and self._received.cls]
@@ -232,7 +237,7 @@ class Search:
 
     def _walk(self, body: Body) -> Iterator[ast.AST]:
         """Yields each node after those inside it."""
-        definition = definition_of(body.function)
+        definition = body.definition
         if definition is None:
             return
         undone = _undone(definition, self._received, body.takes_class) if self._received and body.owner is self._received.cls else set()
@@ -306,6 +311,8 @@ class Search:
     def _follow(self, call: ast.Call, body: Body) -> Values:
         called, name = resolve(call.func, body.names), called_name(call)
         if type(called) is BuiltinFunctionType and body.is_logged(call):  # Such as a clock for a message.
+            return UNKNOWN
+        if any(called is inner for inner in body.wrapped) and is_own(body.wrapped[-1], self._program.packages):  # See _call.
             return UNKNOWN
         arguments = {"*" if isinstance(node, ast.Starred) else position: body.of(node) for position, node in enumerate(call.args)}
         for keyword in call.keywords:

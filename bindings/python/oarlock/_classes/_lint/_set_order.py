@@ -7,17 +7,17 @@ from __future__ import annotations
 
 import ast
 import collections
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import Any, Optional
 
-from ..._table import Table
 from ..._values._objects import attributes_of
 from .._functions import called_name, resolve
 from .._refusals import Finding
 from ._constructors import read_after_restore
 from ._flow import NOTHING, Fact, Facts, Flow, Frame, around, is_called_by, subject_of
 from ._inference import Program
-from ._logged_values import has_no_effect
+from ._logged_values import LoggedValues
+from ._rounds import Rounds
 from ._search import Body, Search
 
 _SET = frozenset([Fact("set")])
@@ -34,9 +34,13 @@ _COMMUTING = frozenset(("discard", "remove", "pop"))
 
 
 def ordered_sets(program: Program) -> Iterator[Finding]:
-    """Explains the first such use in each command."""
+    """Explains the first such use of each set in each command."""
     attributes: dict[str, Facts] = collections.defaultdict(frozenset, {name: _facts_of(value) for name, value in attributes_of(program.state).items()})
-    entered = [(command, Search(program).enter(command)) for command in program.commands]
+    logged, entered = LoggedValues(program), []
+    for command in program.commands:
+        search = Search(program)
+        entered.append((command, search.enter(command)))
+        logged.add(entered[-1][1], search.bodies)
     constructor = Search(program)
     constructor.construct(program.root.cls, {})
     first_pass = _Sets(attributes)  # It learns which attributes hold sets.
@@ -47,12 +51,18 @@ def ordered_sets(program: Program) -> Iterator[Finding]:
         for body in bodies:
             flow.read(body)
         uses = [(frame, node) for frame in flow.frames for node in frame.facts if frame.names(node) and _needs_order(node, frame)]
-        for frame, node in [(frame, node) for frame, node in uses if not _is_looped_in_any_order(node, frame.body, program)][:1]:
+        named = set()
+        for frame, node in uses:
+            text = f"{ast.unparse(node):.80}"
+            if text in named or logged.is_only_logged(node, frame.body) or _is_looped_in_any_order(node, frame, program, logged):
+                continue
+            named.add(text)
             yield Finding(
                 str(command),
-                f"the {command.kind} {command} uses the order of the set `{ast.unparse(node):.80}`, which differs between processes, so the "
+                f"the {command.kind} {command} uses the order of the set `{text}`, which differs between processes, so the "
                 "replicas can diverge: pass the set through sorted(), with a key that no two items share, or remove duplicates with dict.fromkeys(). "
                 f"See {frame.body.place(node)}",
+                text,
             )
 
 
@@ -125,51 +135,34 @@ def _needs_order(node: ast.AST, frame: Frame) -> bool:
     return isinstance(parent, (ast.FormattedValue, ast.YieldFrom)) or (ordered is not None and not _loses_order(ordered, frame) and not _may_be_single(node, frame))
 
 
-def _is_looped_in_any_order(node: ast.AST, body: Body, program: Program) -> bool:
-    """Recognizes a loop that only looks for any item of some kind, or only enters each item into a table."""
+def _is_looped_in_any_order(node: ast.AST, frame: Frame, program: Program, logged: LoggedValues) -> bool:
+    """Recognizes a loop that only looks for any item of some kind, or whose rounds are independent."""
+    body = frame.body
     loop = body.parents[node]
+    if isinstance(loop, ast.Call) and ast.unparse(loop.func) in ("list", "tuple"):
+        loop = body.parents[loop]
     if not isinstance(loop, ast.For) or not isinstance(loop.target, ast.Name):
         return False
-    item = loop.target.id
-    inside = {inner for other in body.nodes for part in _scope_of(item, other) for inner in ast.walk(part)}
-    keeps_last_item = any(isinstance(use, ast.Name) and use.id == item and isinstance(use.ctx, ast.Load) for use in body.nodes.keys() - inside)
-    exits = {text for statement in loop.body for text in _exits(statement, body)}
-    return not keeps_last_item and ((len(exits) == 1 and None not in exits) or _fills_table(loop, body, program))
+    rounds = Rounds(loop, node, frame, program, logged)
+    if rounds.is_used_outside(loop.target.id):
+        return False
+    exits = {text for statement in loop.body for text in _exits(statement, body, logged)}
+    if len(exits) == 1 and None not in exits:
+        return True
+    return rounds.are_independent() and all(_variable_loses_order(name, loop, frame) for name in rounds.filled_lists)
 
 
-def _scope_of(variable: str, node: ast.AST) -> Sequence[ast.AST]:
-    """Returns the code in which a loop gives a variable its value."""
-    if isinstance(node, ast.For):
-        return node.body if ast.unparse(node.target) == variable else []
-    return [node] if any(ast.unparse(loop.target) == variable for loop in getattr(node, "generators", ())) else []
-
-
-def _exits(statement: ast.stmt, body: Body) -> Iterator[Optional[str]]:
+def _exits(statement: ast.stmt, body: Body, logged: LoggedValues) -> Iterator[Optional[str]]:
     """Yields each constant ``return`` or ``raise`` in a statement, and None for any other effect."""
-    if isinstance(statement, ast.If) and not body.callees.get(statement) and has_no_effect(statement.test, body):
+    if isinstance(statement, ast.If) and not body.callees.get(statement) and logged.has_no_effect(statement.test, body):
         for inner in (*statement.body, *statement.orelse):
-            yield from _exits(inner, body)
+            yield from _exits(inner, body, logged)
     elif isinstance(statement, ast.Return) and (statement.value is None or isinstance(statement.value, ast.Constant)):
         yield ast.unparse(statement)
     elif isinstance(statement, ast.Raise) and not any(isinstance(node, ast.Name) and node.id in body.variables for node in ast.walk(statement)):
         yield ast.unparse(statement)
-    elif not isinstance(statement, ast.Continue) and not has_no_effect(statement, body):
+    elif not isinstance(statement, ast.Continue) and not logged.has_no_effect(statement, body):
         yield None
-
-
-def _fills_table(loop: ast.For, body: Body, program: Program) -> bool:
-    """Recognizes ``self.table[item] = None``, also with a variable as the row. A table has the order of its keys."""
-    statement, *others = loop.body
-    if others or not isinstance(statement, ast.Assign) or len(statement.targets) > 1:
-        return False
-    target = statement.targets[0]
-    if not isinstance(target, ast.Subscript) or not isinstance(target.value, ast.Attribute):
-        return False
-    key = target.slice.elts if isinstance(target.slice, ast.Tuple) else [target.slice]
-    is_plain = all(isinstance(part, (ast.Name, ast.Constant)) for part in (*key, statement.value)) and ast.unparse(loop.target) in map(ast.unparse, key)
-    owners = program.objects(body.of(target.value.value))
-    types = [field.type for owner in owners for field in program.types[owner.cls].fields if field.name == target.value.attr]
-    return is_plain and bool(types) and all(Table in (t.cls, t.container) for t in types)
 
 
 def _may_be_single(node: ast.AST, frame: Frame) -> bool:
@@ -203,7 +196,7 @@ def _loses_order(node: ast.AST, frame: Frame) -> bool:
     if isinstance(parent, (ast.If, ast.While, ast.UnaryOp)) or frame.body.is_logged(node) or any(isinstance(n, ast.Raise) for n in frame.outwards(node)):
         return True
     if isinstance(parent, ast.Assign) and [type(target) for target in parent.targets] == [ast.Name]:
-        return _variable_loses_order(parent, frame)
+        return _variable_loses_order(ast.unparse(parent.targets[0]), parent, frame)
     if isinstance(parent, ast.Call) and node in parent.args:
         name = called_name(parent)
         fills_set = name.endswith("update") and bool(frame.names(subject_of(parent, frame.body)))
@@ -213,9 +206,9 @@ def _loses_order(node: ast.AST, frame: Frame) -> bool:
     return ordered is not None and _loses_order(ordered, frame)
 
 
-def _variable_loses_order(assignment: ast.Assign, frame: Frame) -> bool:
-    nodes, name = list(frame.facts), ast.unparse(assignment.targets[0])
-    for use in nodes[nodes.index(assignment) :]:
+def _variable_loses_order(name: str, after: ast.AST, frame: Frame) -> bool:
+    nodes = list(frame.facts)
+    for use in nodes[nodes.index(after) :]:
         if isinstance(use, ast.Name) and use.id == name and isinstance(use.ctx, ast.Load):
             parent = frame.body.parents[use]
             if isinstance(parent, ast.Attribute) and parent.attr == "sort" and isinstance(call := frame.body.parents[parent], ast.Call):

@@ -1,0 +1,336 @@
+"""The search of the source accepts correct code in everyday styles, and refuses the mistakes that look like it."""
+
+from __future__ import annotations
+
+import itertools
+import random
+import re
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from types import ModuleType
+from typing import Any
+
+import pytest
+import test_replicated_mistakes
+import test_replicated_outside
+from conftest import SEED
+from everyday_classes import CALLS
+from one_replica import OneReplica, marked
+from test_replicated_mistakes import desk
+from test_replicated_strict import in_new_cluster
+
+import oarlock
+
+load, no_search_fails = test_replicated_outside.load, test_replicated_mistakes.no_search_fails
+Load = Callable[[str], ModuleType]
+
+
+@pytest.mark.parametrize("kind", CALLS, ids=lambda kind: kind.__name__)
+def test_an_everyday_class_starts_and_its_replicas_agree(kind: type) -> None:
+    in_new_cluster(kind)
+    leader, follower = OneReplica(kind, "level 3"), OneReplica(kind, "level 3")
+    with leader.connect() as proxy:
+        for name, *arguments in CALLS[kind]:
+            getattr(proxy, name)(*arguments)
+    for command in leader.commands:
+        follower.propose(command)
+        follower.restart()
+    assert leader.replica.state_hash() == follower.replica.state_hash()
+
+
+# ---- Logs and metrics ----
+
+GAUGES = """
+class Gauge:
+    def __init__(self): self.value = 0
+    def labels(self, *labels, **named): return self
+    def set(self, value, tags=None): self.value = value
+    def stamp(self, rows, value): rows.append(value)
+    def __enter__(self): return self
+    def __exit__(self, *error): pass
+last = Gauge()
+def record(name, value): last.set(value)
+def recorded(): return last.value
+"""
+OUTLETS = """
+import gauges, heapq, sys, time
+from gauges import recorded
+log, GAUGE, SEEN, BY_NAME, DICE = logging.getLogger("desk"), gauges.Gauge(), [], collections.defaultdict(float), random.Random(1)
+SAME = GAUGE
+class Limiter:
+    def check(self, at):
+        if at > 0.5: raise ValueError("too fast")
+class Journal:
+    def info(self, line): self.line = line
+@dataclass
+class Row:
+    at: float = 0.0
+    def __post_init__(self): self.log = logging.getLogger("row")
+    def set(self, at): self.at = at
+LIMITER, JOURNAL = Limiter(), Journal()
+def report(name, value): GAUGE.labels(name).set(value)
+def warn(value):
+    if value < 0.5: return
+    log.warning("slow")
+def fill(rows, value): GAUGE.stamp(rows, value)
+def push(rows, value): heapq.heappush(rows, value)
+def same(value): return value
+"""
+OUTLET_FIELDS = "self.rows = [0.0]; self.row = Row(); self.log = logging.getLogger('a'); self.rebuild()"
+OUTLET_MEMBERS = """@oarlock.after_restore
+    def rebuild(self): self.gauge = gauges.Gauge(); self.alias = self.rows
+    def note(self, text, **fields): self.log.info(text, extra=fields)"""
+# Each gets the random number t.
+MEASURED = [
+    "self.log.debug('%f', t)", "self.row.log.info(f'{t}')", "logger = self.log; logger.info('%s', t)", "self.note('a', took=t)",
+    "logging.LoggerAdapter(log, {'t': t}).info('a')", "GAUGE.set(t)", "GAUGE.labels(n, kind='a').set(t * 1000, tags=[f'n:{n}'])", "self.gauge.set(t)",
+    "gauge = GAUGE.labels(n); gauge.set(t)", "with GAUGE.labels(t) as gauge: gauge.set(t)", "gauges.record('a', t)", "report('step', t)", "warn(t)",
+    "SEEN.append(t)", "BY_NAME['a'] += t", "GAUGE.value = t", "if t > 0.5: GAUGE.set(1)", "if t > 0.5: report('slow', 1)", "time.sleep(t / 1e9)",
+    "log.info('%s', same(t))", "total = 0; total += t; log.info('%s', total)", "GAUGE.set(t); log.info('%s', GAUGE.value)",
+]  # fmt: skip
+STORED = [
+    "self.log.info('%s', self.rows.append(t))", "self.row.set(t)", "self.alias.append(t)", "GAUGE.stamp(self.rows, t)", "fill(self.rows, t)",
+    "push(self.rows, t)", "rows = []; GAUGE.stamp(rows, t); self.rows = rows", "rows = self.rows; GAUGE.stamp(rows, t)", "self.rows.append(same(t))",
+    "GAUGE.set(t); self.row.at = GAUGE.value", "GAUGE.set(t); self.row.at = SAME.value", "self.gauge.set(t); self.row.at = self.gauge.value",
+    "gauges.record('a', t); self.row.at = recorded()", "SEEN.append(t); self.row.at = SEEN[-1]", "LIMITER.check(t)",
+    "DICE.seed(t); self.rows += range(9); DICE.shuffle(self.rows)", "JOURNAL.info(t); self.row.at = JOURNAL.line",
+    "journal = Journal(); journal.info(t); self.row.at = journal.line", "gauge = GAUGE; gauge = self.row; gauge.set(t)",
+    "BY_NAME.get('none', self.rows).append(t)", "BY_NAME['rows'] = self.rows; BY_NAME['rows'].append(t)", "if t > 0.5: fill(self.rows, 1)",
+    "if t > 0.5: self.row.at = 1", "kept = 0\n        if t > 0.5: kept = 1\n        self.row.at = kept", "setattr(self.row, 'at', t)",
+    "self.gauge.set(t); self.row.at = getattr(self, 'gauge').value", "self.rows = self.gauge = []; self.gauge.append(t)",
+]  # fmt: skip
+
+
+@pytest.fixture
+def gauges(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
+    """Installs a library."""
+    (folder := tmp_path / "site-packages").mkdir()
+    (folder / "gauges.py").write_text(GAUGES)
+    monkeypatch.syspath_prepend(folder)
+    yield
+    sys.modules.pop("gauges", None)
+
+
+def measuring(statements: list[str]) -> str:
+    step = "\n        ".join(["t = random.random()", *statements])
+    return desk(OUTLETS, OUTLET_FIELDS, step, "(self.rows, self.row)", options="local=['gauge', 'alias']", members=OUTLET_MEMBERS)
+
+
+def outcome(instance: Any, argument: Any) -> str:
+    try:
+        return str(instance.step(argument))
+    except (ArithmeticError, LookupError, ValueError):
+        return f"failed with {vars(instance)}"
+
+
+@pytest.mark.seeded
+@pytest.mark.usefixtures("gauges")
+@pytest.mark.parametrize("use", MEASURED + STORED)
+def test_a_random_value_is_refused_unless_it_only_reaches_logs_and_metrics(load: Load, use: str) -> None:
+    statements = [random.Random(f"{SEED} {use}").choice(MEASURED), use] if use in STORED else [use]
+    kind = load(measuring(statements)).Desk
+    differs = len({outcome(kind(), 1) for _ in range(60)}) > 1
+    assert any("random()" in text for text in marked(kind)) == differs == (use in STORED), statements
+
+
+def test_a_logger_in_an_attribute_may_get_a_set_a_hash_or_a_context_variable(load: Load) -> None:
+    step = "self.log.info('%s %s %s', ', '.join(w.upper() for w in set(n)), hash(n), user.get())"
+    source = desk("import contextvars\nuser = contextvars.ContextVar('user')", "self.count = 0; self.log = logging.getLogger()", step, parameter="n: str")
+    assert not marked(load(source).Desk)
+
+
+def test_the_mark_can_name_one_finding_of_a_method(load: Load) -> None:
+    def left(unchecked: list[str]) -> list[str]:
+        kind = load(desk("import time, uuid", result="(time.time(), uuid.uuid4())", options=f"{unchecked=}")).Desk
+        return [re.findall(r"calls (\w+)", text)[0] for text in marked(kind)]
+
+    assert left([]) == left(["other:time"]) == ["time", "uuid4"]
+    assert left(["step:time"]) == left(["Desk.step:time"]) == ["uuid4"]
+    assert left(["step"]) == left(["step:time", "step:uuid4"]) == []
+
+
+# ---- Decorators and imports ----
+
+DECORATED = """
+import time
+def decorator(function):
+    @functools.wraps(function)
+    def wrapper({parameters}):
+        {statement}
+        return function({parameters})
+    return wrapper
+@decorator
+def helper(self, n): return n
+"""
+
+
+@pytest.mark.parametrize(("parameters", "owner"), [("self, *args, **named", "self"), ("*args, **named", "args[0]")])
+@pytest.mark.parametrize("place", ["above", "below", "method", "function"])
+@pytest.mark.parametrize(("statement", "differs"), [("{}.rows.append(random.random())", True), ("t = random.random(); logging.debug('%s', t)", False)])
+def test_the_wrapper_of_a_decorator_is_searched(load: Load, parameters: str, owner: str, place: str, statement: str, differs: bool) -> None:
+    step = {"method": "self.inner()", "function": "helper(self, n)"}.get(place, "pass")
+    members = "@decorator\n    def inner(self): pass" + "\n    @decorator" * (place == "above")
+    source = desk(DECORATED.format(parameters=parameters, statement=statement.format(owner)), "self.rows = []", step, "self.rows", members=members)
+    kind = load(source.replace("    def step", "    @decorator\n    def step") if place == "below" else source).Desk
+    assert ["random()" in text for text in marked(kind)] == [True] * differs
+    assert (kind().step(1) != kind().step(1)) == differs
+
+
+def test_the_wrapper_of_a_query_must_not_change_a_field(load: Load) -> None:
+    classes = DECORATED.format(parameters="self", statement="self.count += 1")
+    (text,) = marked(load(desk(classes, members="@oarlock.query\n    @decorator\n    def look(self): pass")).Desk)
+    assert "Desk.look changes the field count" in text
+
+
+@pytest.mark.parametrize(
+    ("step", "result"),
+    [
+        ("from uuid import uuid4", "uuid4()"), ("from uuid import uuid4 as new", "new()"), ("import uuid", "uuid.uuid4()"), ("import os.path", "os.urandom(9)"),
+        ("import secrets as s", "s.token_hex()"), ("from uuid import UUID as uuid4", "uuid4(int=1)"), ("import json as random", "random.dumps(1)"),
+        ("import uuid; logging.debug('%s', uuid.uuid4())", "0"),
+    ],
+)  # fmt: skip
+def test_an_import_inside_a_command_is_followed(load: Load, step: str, result: str) -> None:
+    kind = load(desk("", step=step, result=result)).Desk
+    assert bool(marked(kind)) == (kind().step(1) != kind().step(1))
+
+
+@pytest.mark.parametrize(
+    "decorators",
+    ["oarlock.query functools.lru_cache", "functools.cache oarlock.query", "oarlock.query functools.cached_property", "oarlock.command staticmethod"],
+)
+def test_a_marked_method_that_is_no_longer_a_function_is_refused(load: Load, decorators: str) -> None:
+    members = "".join(f"@{name}\n    " for name in decorators.split()) + "def total(self) -> int: return 1"
+    with pytest.raises(TypeError, match=r'Desk.total (has a cache|is a staticmethod).*unchecked=\["total:decorator"\]'):
+        oarlock.Replica(load(desk("", members=members)).Desk)
+
+
+def test_a_pattern_is_refused_if_a_command_replaces_it(load: Load) -> None:
+    (text,) = marked(load(desk("import re", "self.count = 0; self.word = re.compile('a')", "self.word = re.compile(str(n))")).Desk)
+    assert "replaces the compiled pattern Desk.word" in text
+
+
+# ---- Loops over sets ----
+
+ROWS = """
+@dataclass
+class Row:
+    count: int = 0
+    last: str = ""
+    names: list[str] = field(default_factory=list)
+    def close(self): self.last = "closed"
+    def sign(self, name): self.last = name
+def order(items): return items
+"""
+# Two keys share a row, one row is in two dicts, and the key "d" is missing.
+ROW_FIELDS = (
+    "row, other = Row(), Row(); self.rows: dict[str, Row] = {'a': row, 'b': row, 'c': other}; self.bosses: dict[str, Row] = {'a': other, 'c': row}; "
+    "self.counts: dict[str, int] = {'a': 1, 'b': 2, 'c': 3}; self.weights: dict[str, float] = {'a': 0.1, 'b': 0.2, 'c': 0.3}; self.total = 0; "
+    "self.weight = 0.0; self.first = row; self.tally: collections.Counter[str] = collections.Counter()"
+)
+ROW_MEMBERS = """def drop(self, key):
+        if key not in self.counts: return
+        self.total += self.counts.pop(key)
+    def name(self, key): self.first.last = key"""
+INDEPENDENT = [
+    "if w in self.rows: self.rows[w].last = 'x'", "if w in self.rows: self.rows[w].close()", "if w in self.rows: self.rows[w].names.append('x')",
+    "row = self.rows.get(w)\nif row is not None: row.count += n", "if w not in self.counts: continue\nself.counts[w] = len(w) + self.counts[w]",
+    "if w in self.counts: self.total += self.counts.pop(w)", "self.drop(w)", "total += len(w)", "if w > 'a': found.append(w)", "seen.add(w.upper())",
+    "if w in self.rows and not self.rows[w].last:\n    self.rows[w].last = 'x'\n    total += 1",
+    "if w in self.counts:\n    self.counts[w] -= 1\n    if not self.counts[w]: del self.counts[w]",
+]  # fmt: skip
+DEPENDENT = [
+    "self.rows[w].last = 'x'", "self.counts[w] += 1", "self.tally[w] += 1", "if w in self.rows: self.rows[w].last = w", "self.first.last = w",
+    "if w in self.rows: self.rows[w].sign(w)", "if w in self.rows: self.rows[w].names.append(w)", "self.name(w)", "self.first.names.append(w)",
+    "if w in self.counts: self.counts[w] = self.counts.pop(w)", "if w in self.weights: self.weight += self.weights[w]",
+    "total += 1\nif w in self.counts: self.counts[w] = total", "if w in self.counts and len(self.counts) > 2: self.total += self.counts.pop(w)",
+    "if w in self.counts: self.counts[w] += self.counts['a']", "if w in self.counts: self.counts[w] = sum(self.counts.values())",
+    "if w in self.rows and w in self.bosses: self.rows[w].count = self.bosses[w].count + 1", "found.append(w)\nself.first.last = found[0]",
+    "if w in self.rows and w in self.counts:\n    self.rows[w].count += 1\n    self.counts[w] = self.rows[w].count",
+    "if w in self.rows and self.first.count < 1: self.rows[w].count += n", "if w in self.counts: self.counts[w] = len(previous)\nprevious = w * 2",
+    "if w in self.rows:\n    if w > 'a': self.rows[w].count = 1\n    else: self.rows[w].count = 2", "if w not in seen: total += len(w)\nseen.add('a')",
+    "if w in self.rows and not self.rows[w].last:\n    self.rows[w].last = 'x'\n    found.append(w)",
+    "if w in self.counts: self.counts[w] = 6 // (self.counts[w] - 2)", "if w in self.counts:\n    self.counts[w] = 0\n    break",
+    "if w in self.counts:\n    self.drop(w)\n    self.counts[w] += n",
+]  # fmt: skip
+
+
+def looping(statements: list[str], items: str = "set('abcd')") -> str:
+    lines = "\n".join(statements).replace("\n", "\n            ")
+    step = f"total = 0; previous = ''; found = []; seen = set()\n        for w in {items}:\n            {lines}"
+    return desk(ROWS, ROW_FIELDS, step, "(vars(self), list(self.tally), total, sorted(found), sorted(seen))", members=ROW_MEMBERS)
+
+
+def depends_on_order(load: Load, statements: list[str], items: str = "set('abcd')") -> bool:
+    module, outcomes = load(looping(statements, f"order({items})")), set()
+    for order in itertools.permutations("abcd"):
+        vars(module)["order"] = lambda found, order=order: [item for item in order if item in found]
+        outcomes.add(outcome(module.Desk(), 1))
+    return len(outcomes) > 1
+
+
+def is_refused(load: Load, statements: list[str], items: str = "set('abcd')") -> bool:
+    return any("the order of the set" in text for text in marked(load(looping(statements, items)).Desk))
+
+
+@pytest.mark.parametrize("statement", INDEPENDENT + DEPENDENT)
+def test_a_loop_over_a_set_is_refused_unless_its_rounds_are_independent(load: Load, statement: str) -> None:
+    assert is_refused(load, [statement]) == depends_on_order(load, [statement]) == (statement in DEPENDENT)
+
+
+@pytest.mark.parametrize(
+    "items",
+    ["set(self.counts)", "self.counts.keys() & {'a', 'd'}", "{k for k, v in self.counts.items() if v}", "{k for k in 'abd' if k in self.counts}",
+     "set(self.counts) | {'d'}", "set('abcd') - self.bosses.keys()"],
+)  # fmt: skip
+def test_a_round_needs_no_test_for_a_key_that_the_set_has_from_the_dict(load: Load, items: str) -> None:
+    assert is_refused(load, ["self.counts[w] += 1"], items) == depends_on_order(load, ["self.counts[w] += 1"], items)
+
+
+@pytest.mark.seeded
+def test_no_combination_of_rounds_passes_if_it_depends_on_their_order(load: Load) -> None:
+    rng = random.Random(SEED)
+    for _ in range(25):
+        statements = rng.sample(INDEPENDENT, rng.randint(2, 3))
+        assert is_refused(load, statements) or not depends_on_order(load, statements), statements
+
+
+# ---- A defaultdict inside a container ----
+
+NESTED = [
+    "self.stock: dict[str, defaultdict[str, int]] = {'a': defaultdict(int)}", "self.stock = defaultdict(lambda: defaultdict(int))",
+    "self.stock = defaultdict(functools.partial(defaultdict, int))", "self.stock = defaultdict(counts)", "self.stock = {k: defaultdict(int) for k in 'a'}",
+    "self.stock = {'a': {}}; self.stock['a'] = defaultdict(int)",
+]  # fmt: skip
+INSERTING = [
+    "self.stock['a'][key]", "inner = self.stock['a']; inner[key]", "[inner[key] for inner in self.stock.values()]", "self.stock.get('a', {})[key]",
+    "read(self.stock['a'], key)", "[self.stock['a'][k] for k in [key]]", "'b' in self.stock['a'] and self.stock['a'][key]", "self.shops[0].sold[key]",
+]  # fmt: skip
+READING = [
+    "self.stock['a'].get(key)", "key in self.stock['a'] and self.stock['a'][key]", "[self.stock['a'][k] for k in sorted(self.stock['a'])]",
+    "inner = self.stock['a']; best = max(inner, key=lambda k: inner[k]); inner[best]", "[name[0] for name in self.stock]", "self.stock['a'].copy()[key]",
+    "key in self.stock['a'] and read(self.stock['a'], key)", "self.flat[key]", "key in self.stock.get('a', {}) and self.stock['a'][key]",
+]  # fmt: skip
+SHOPS = """
+from collections import defaultdict
+def counts(): return defaultdict(int)
+def read(counts, key): return counts[key]
+class Shop:
+    def __init__(self): self.sold = defaultdict(int)
+"""
+
+
+@pytest.mark.seeded
+@pytest.mark.parametrize("use", INSERTING + READING)
+def test_a_query_is_refused_if_it_inserts_into_a_nested_defaultdict(load: Load, use: str) -> None:
+    for declared in NESTED if use == INSERTING[0] else [random.Random(f"{SEED} {use}").choice(NESTED)]:
+        fields = f"{declared}; self.shops: list[Shop] = [Shop()]; self.flat = defaultdict(int)"
+        kind = load(desk(SHOPS, fields, "self.stock['a']['b'] += 1", members=f"@oarlock.query\n    def look(self, key: str) -> None: {use}")).Desk
+        reasons, client = marked(kind), OneReplica(kind, "level 3")
+        with client.connect() as proxy:
+            proxy.step(1)
+            before = client.replica.state_hash()
+            proxy.look("c")
+        assert ["defaultdict inside" in text for text in reasons] == [True] * (use in INSERTING), declared
+        assert (client.replica.state_hash() != before) == (use in INSERTING)
