@@ -399,8 +399,10 @@ class Till:
 
 
 @pytest.mark.parametrize("text", ["1E+10001", "-1.5e-10001", "1e999999999"])
-def test_a_decimal_can_have_any_exponent(text):
+def test_only_in_a_log_entry_can_a_decimal_have_any_exponent(text):
     replica, amounts = oarlock.Replica(Till), {text: [None, text]}
-    replica.admit(call("add", Amounts=amounts))
-    assert decode_answer(replica.query(call("count", Amounts=amounts))) == 1
+    with pytest.raises(oarlock.RejectedError, match="exponent"):
+        replica.admit(call("add", Amounts=amounts))
+    with pytest.raises(OverflowError, match="exponent"):
+        decode_answer(replica.query(call("count", Amounts=amounts)))
     assert decode_answer(replica.apply(oarlock.Entry(1, 1, 0, call("add", Amounts=amounts)))) == 1

@@ -101,7 +101,7 @@ def test_a_query_leaves_a_key_only_in_a_local_attribute():
 
 
 def test_the_checks_find_a_query_that_leaves_a_key_inside_a_container():
-    @oarlock.replicated
+    @oarlock.replicated(unchecked=["cell:rows"])
     @dataclass
     class Table:
         rows: list[defaultdict[int, int]] = field(default_factory=lambda: [defaultdict(int)])
