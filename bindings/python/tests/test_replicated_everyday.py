@@ -252,7 +252,7 @@ DEPENDENT = [
     "if w in self.rows:\n    if w > 'a': self.rows[w].count = 1\n    else: self.rows[w].count = 2", "if w not in seen: total += len(w)\nseen.add('a')",
     "if w in self.rows and not self.rows[w].last:\n    self.rows[w].last = 'x'\n    found.append(w)",
     "if w in self.counts: self.counts[w] = 6 // (self.counts[w] - 2)", "if w in self.counts:\n    self.counts[w] = 0\n    break",
-    "if w in self.counts:\n    self.drop(w)\n    self.counts[w] += n",
+    "if w in self.counts:\n    self.drop(w)\n    self.counts[w] += n", "if w in self.rows and w in self.counts: self.rows[w].count = self.counts[w]",
 ]  # fmt: skip
 
 

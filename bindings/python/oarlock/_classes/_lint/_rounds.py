@@ -82,9 +82,11 @@ class Rounds:
         reads_changes = not self._read.isdisjoint([*self._written, *self._changed]) or not self._tested.isdisjoint(self._filled)
         sees_sizes = self._counts and bool(self._resized or self._filled)
         moves_key = not self._replaced.isdisjoint(self._resized)
-        # If two items share an entry, one of them finds it changed.
-        sees_turn = not self._read_parts.isdisjoint(self._written) and (self._uses_item or len(self._sources) > 1)
-        return writes_once and not (reads_changes or sees_sizes or moves_key or sees_turn) and not any(map(self.is_used_outside, assigned))
+        # If two items share an entry, one of them finds it changed. Their entries in another container may still differ.
+        sees_turn = self._uses_item and not self._read_parts.isdisjoint(self._written)
+        mixes_entries = len(self._sources) > 1 and bool(self._written) and bool(self._read_parts)
+        depends = reads_changes or sees_sizes or moves_key or sees_turn or mixes_entries
+        return writes_once and not depends and not any(map(self.is_used_outside, assigned))
 
     # ---- Statements ----
 
