@@ -24,6 +24,7 @@ var ErrHollow = errors.New("the state machine has executed commands, but each of
 
 // unprovenRecord names the record that keeps the guard on in a replica that does not start from the empty state. Its value
 // is one byte, an unprovenMark.
+// A store without the record is trusted, so that those of earlier releases open as they are.
 const unprovenRecord = "snapshots_unproven"
 
 type unprovenMark byte

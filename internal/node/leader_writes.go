@@ -26,6 +26,7 @@ const errForeignTerm = wire.UsageError("oarlock: the context is from WhileLeader
 
 // ProposeAsLeader executes a command only if this node appends it as the leader of one term: that of the WhileLeader from
 // which ctx derives, or else the current one. It repeats a refused proposal while that term lasts.
+// Relying on the cancellation of ctx would not be enough, because the node may be elected again before that arrives.
 func (n *Node) ProposeAsLeader(ctx context.Context, command []byte) (result []byte, err error) {
 	s := n.Server()
 	term := internals.Of(s).LeaderTerm(raft.DefaultGroup)

@@ -92,6 +92,7 @@ func (r *rescue) saveWithoutLog() (err error) {
 }
 
 // rescueWithLog saves the endangered groups of a log that has opened. The additional groups follow in OpenGroup.
+// Healthy groups can be endangered too, because the fault of another group may end the whole process.
 func (s *Server) rescueWithLog(ctx context.Context, o Options, log persistentlog.PersistentLog, snapshots *persistentlog.Files) error {
 	if s.spec.Log.Kind == LogMemory || s.spec.Log.inDatabase() || o.Witness {
 		return nil

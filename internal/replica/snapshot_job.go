@@ -21,6 +21,7 @@ type snapshotOrigin struct {
 }
 
 // CaptureJob calls the state machine's Snapshot method. No commands are executed while the job runs.
+// It takes none of the server's slots for snapshots. Otherwise a few hung machines would stop the snapshots of all groups.
 type CaptureJob struct {
 	jobResult
 	stepTimer

@@ -18,6 +18,7 @@ const deadTimeoutsMin = 5
 //
 // Time counts only while that server is the only silent one, and balancing is not paused. Otherwise the last server to
 // return after the outage of a zone would be replaced at once.
+// A second silent server stops the count, but does not reset it, or one that often restarts would block every repair.
 type Clock struct {
 	term    raft.Term
 	server  raft.ServerID // 0 if no time is being counted

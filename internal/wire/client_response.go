@@ -115,6 +115,7 @@ func AppendClientError(buf []byte, id uint32, err error) []byte {
 }
 
 // AppendClientErrorAt appends a response with an error of ClassResult and the log index of the state that produced the error.
+// "Not yet" is a detail and has no code of its own, because old clients would retry an unknown code for ever.
 func AppendClientErrorAt(buf []byte, id uint32, index raft.Index, err error) []byte {
 	buf = appendUint(append(buf, 0x94, 0x01), uint64(id))
 	buf = rpcAppendText(appendUint(appendArray(buf, 3), uint64(CodeOf(err))), err.Error())
