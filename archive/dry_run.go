@@ -113,6 +113,7 @@ func (a *archiver) dryPrune(ctx context.Context, l *listing, group raft.GroupID,
 
 // caughtUp returns c with the objects that the archiver would write first. They move the cut of an archive that has stopped
 // growing.
+// A real archiver on a store that discards writes would not do: it would report backups that do not exist.
 func (a *archiver) caughtUp(c *catalog) *catalog {
 	grown, now := *c, time.Now()
 	next := object{kind: kindTail, after: c.end(), last: c.end(), from: now, to: now, writer: a.writer}

@@ -52,6 +52,7 @@ func (s *selection) reportReplaced(ctx context.Context, l *listing, at Point) {
 
 // selectDeleted returns the selection for the last archived catalog that satisfies hasSet. s has the newest catalog, which does
 // not. The search goes back by one full backup at a time. It uses no times, because a set can be replaced within their accuracy.
+// Each shard gets its newest state, because any common time would be before some shard's last writes.
 func (s *selection) selectDeleted(ctx context.Context, l *listing, at Point, hasSet func(*shards.State) bool) (*selection, error) {
 	later := s.state
 	for index := s.info.Last; index > 0; {

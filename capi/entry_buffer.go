@@ -61,6 +61,7 @@ func (f *entryBuffer) layOut(entries []statemachine.Entry, gap uintptr) (at *C.o
 			index: C.uint64_t(e.Index), term: C.uint64_t(e.Term), time: C.int64_t(e.Time), command_len: C.size_t(len(e.Command)),
 			level: C.uint64_t(e.Level),
 		}
+		// An empty command stays NULL, or a program that tests for that would replay its log differently.
 		if len(e.Command) > 0 {
 			list[i].command = unsafe.Pointer(&bytes[head])
 		}

@@ -34,6 +34,8 @@ func (c *Config) ServerTLS(m Member) (accept, dial, clients *tls.Config, err err
 	if !c.TLS.Enabled() {
 		return nil, nil, nil, nil
 	}
+	// Reloading the authorities would need InsecureSkipVerify and a callback. A program that replaced the callback would then lose
+	// all verification.
 	files, err := c.openServerTLS(m, c.TLSFor(m).pinned())
 	if err != nil {
 		return nil, nil, nil, err

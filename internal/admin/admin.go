@@ -69,5 +69,5 @@ func NewHandle(c Cluster) Handle { return Handle{c} }
 
 func (h *Handle) admin() *Admin { return &Admin{h.cluster} }
 
-// Of returns the Admin of a *client.Client.
+// Of returns the Admin of a *client.Client. Front ends use it, because a new method of the client would be public for ever.
 func Of(client interface{ admin() *Admin }) *Admin { return client.admin() }

@@ -13,6 +13,7 @@ import (
 )
 
 // SummarizeUpgrades turns the results of UpgradeGroups into one status, as client.Client.Upgrade describes it.
+// The result keeps the type of one group, because new fields would break Python programs that unpack it.
 func SummarizeUpgrades(action wire.UpgradeAction, results []Result[wire.UpgradeStatus]) (sum wire.UpgradeStatus, err error) {
 	if len(results) == 1 {
 		return results[0].Value, results[0].Err

@@ -16,6 +16,8 @@ var valueTooLarge [1]byte
 // ValueTooLarge returns the result with which the C library's key-value store fails a command that it has undone
 // (design/bindings.md#key-value-store). The result is empty, and is recognized by its address, so no application can
 // return it by accident.
+//
+// This outcome needs no level: 0.10.0 stops at such an entry, so no log has another outcome for it.
 func ValueTooLarge() []byte { return valueTooLarge[:0] }
 
 func isValueTooLarge(result []byte) bool {

@@ -8,6 +8,7 @@ const FollowVoters = "!shards_follow_voters"
 
 // MainZone returns the zone in which each shard should have its majority, or "". That is the zone with a majority of the
 // voters, if a majority of the voters have registered FollowVoters, and the servers that are not draining name two zones.
+// Requiring a majority keeps one old settings file from switching the zone.
 func (s *State) MainZone() string {
 	votes, voters, following := make(map[string]int), 0, 0
 	var named []string

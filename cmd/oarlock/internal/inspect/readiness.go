@@ -337,6 +337,7 @@ func (r Readiness) clientAddress(m raft.Member) string {
 
 // checkMember waits until a member has applied the entries that the leader had committed. It gives up after an election
 // timeout, because the caller should then get a newer commit index from the leader.
+// The member's own commit index would not do, because it may be an hour old.
 func (r Readiness) checkMember(ctx context.Context, at *LeaderReport, m raft.Member) (one ReadyMember, why *notReadyError) {
 	address := r.clientAddress(m)
 	notReady := func(what, format string, args ...any) (ReadyMember, *notReadyError) {
