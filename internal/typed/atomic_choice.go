@@ -56,7 +56,8 @@ func ownEncodingError(root reflect.Type) error {
 	return fmt.Errorf("%s has its own encoding, so it cannot have atomic commands; remove the encoding methods", root)
 }
 
-// atomicItems returns the item that the program has, if any.
+// atomicItems returns the item that the program has, if any. Atomicity cannot be derived from the other items: NotAtomic would
+// then need one, which becomes active only after the rise, and commands in between would lose their changes.
 func (c *Codec) atomicItems(state *tree) []string {
 	root := c.empty.Type()
 	hasFields := root.Kind() == reflect.Struct && state.root.path != "" && !methodSetOf(root).any()

@@ -94,6 +94,7 @@ func (h *hiddenHasher) encodingOf(v reflect.Value) uint64 {
 }
 
 // value hashes v. twin is the same part of the second copy, and shows which memory the decoding method has not created.
+// Behind a pointer only exported fields count, because the others are often locks, caches or random seeds.
 func (h *hiddenHasher) value(v, twin reflect.Value, exportedOnly bool) uint64 {
 	if h.tangled || !v.IsValid() || !twin.IsValid() || v.Type() != twin.Type() {
 		return 0
@@ -120,7 +121,8 @@ func (h *hiddenHasher) value(v, twin reflect.Value, exportedOnly bool) uint64 {
 	}
 }
 
-// follow hashes what a pointer, a map or a slice refers to.
+// follow hashes what a pointer, a map or a slice refers to. It skips what both copies share: that is the server's own memory,
+// which other goroutines may be changing.
 func (h *hiddenHasher) follow(v, twin reflect.Value, exportedOnly bool) uint64 {
 	kind := v.Kind()
 	isEmptyContainer := kind != reflect.Pointer && v.Len() == 0

@@ -10,6 +10,7 @@ import (
 )
 
 // A flaw is a part of a message that a row would lose, or that is not protobuf (design/messages.md#rows).
+// Repairing an invalid string instead would change data in silence, and could merge the keys of a map.
 type flaw struct {
 	refusal string // it is replicated, so it has only paths and numbers
 	text    string // the string that is not UTF-8, or "" for any other flaw

@@ -40,7 +40,7 @@ func makeAddedMaps(now, next *node, v reflect.Value) {
 }
 
 // makeMapsIfEmpty treats an empty state that rises to level 3 like one that begins there. It compares contents, because
-// s.used differs between replicas.
+// s.used differs between replicas. Any other state keeps its nil maps, because a running program may test for nil.
 func (s *State) makeMapsIfEmpty() {
 	n := s.trees.state.root
 	mayBeEmpty := s.unstorable == nil && !s.tables.hasRows() // An unstorable value may contain itself.

@@ -78,7 +78,8 @@ func loadZone(encoded []byte) (*loadedZone, error) {
 	return z, nil
 }
 
-// inZone returns t in an encoded zone. It uses the zone's location only if that gives t the stored offset.
+// inZone returns t in an encoded zone. It uses the zone's location only if that gives t the stored offset, so a snapshot opens
+// anywhere with the same clock reading. The offset alone would lose daylight saving time, and AddDate would differ.
 func (d *decoder) inZone(t time.Time, encoded []byte) (_ time.Time, err error) {
 	z := d.zones[string(encoded)]
 	if z == nil {
