@@ -23,7 +23,7 @@
 ## make mutants  check that tests find each planted bug; ONLY=pattern selects, FROM=n uses new seeds
 ## make bench    compare with etcd and other libraries (45 min); rewrites docs/reference/performance.md
 ##               ONLY='writes reads' or bench-bindings selects tables; bench-micro runs Go's benchmarks
-## docs/dev/testing.md and docs/dev/world.md describe the tests and their variables.
+## docs/dev/testing.md describes the tests and their variables.
 
 GO ?= go
 # Each recipe selects the toolchain itself, because `make install` must not run Go.

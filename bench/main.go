@@ -1,5 +1,5 @@
 // Command bench measures the figures of docs/reference/performance.md. README.md describes the method. It runs on
-// Linux, through scripts/bench.sh. docs/dev/profiling.md shows how to measure and profile a single row.
+// Linux, through scripts/bench.sh. docs/dev/testing.md#benchmarks shows how to measure and profile a single row.
 package main
 
 import (

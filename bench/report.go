@@ -189,7 +189,7 @@ func (t table) cell(sum turn) string {
 	return formatCount(sum.figure())
 }
 
-// costCells returns what one call has cost each cluster. docs/dev/profiling.md explains the columns.
+// costCells returns what one call has cost each cluster. docs/dev/testing.md#benchmarks explains the columns.
 func costCells(title string, clusters []*cluster) [][]string {
 	rows := [][]string{{
 		title, "calls", "CPU µs", "allocs", "turns", "messages", "hand-offs", "reads+writes", "switches", "memory", "retries",

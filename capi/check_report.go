@@ -11,7 +11,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/smtest"
 )
 
-// checkReport is the JSON report of a check.
+// checkReport is the JSON report of a check. A C struct would have to grow with each kind of finding.
 type checkReport struct {
 	Findings  []checkFinding `json:"findings"`
 	Unchecked []string       `json:"unchecked"` // the rules that could not be checked, and how to enable them

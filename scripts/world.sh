@@ -1,5 +1,5 @@
 #!/bin/sh
-# Builds and runs the test of the whole product (docs/dev/world.md). It reads LONG, SEED, STEPS, ONLY and VERBOSE from the
+# Builds and runs the test of the whole product (docs/dev/testing.md). It reads LONG, SEED, STEPS, ONLY and VERBOSE from the
 # environment. Without them, it does the short run. The argument "build" only builds build/world, "scenes" runs
 # only the scenes, and "bugs" checks that the test finds each planted bug within LONG.
 #

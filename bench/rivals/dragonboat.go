@@ -19,6 +19,7 @@ import (
 )
 
 // dragonboatRaft is a cluster of github.com/lni/dragonboat with its default log. Each call goes to a random group.
+// Its other log, Tan, was measured and is no faster.
 type dragonboatRaft struct {
 	ids     []uint64               // of the members in this process
 	hosts   []*dragonboat.NodeHost // in the order of ids

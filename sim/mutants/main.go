@@ -1,6 +1,6 @@
 // Command mutants tests the tests: it inserts planted bugs into oarlock, one at a time, and checks that each is found.
 // As a control, the seed or the test that finds a bug must pass without it. `make mutants` runs the command, and
-// docs/dev/mutants.md describes it.
+// docs/dev/testing.md#planted-bugs describes it.
 //
 // The command needs no handler for signals. It saves each result at once, so it may be killed at any time.
 package main

@@ -10,6 +10,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/pelletier/go-toml/v2"
+	"github.com/stretchr/testify/require"
 )
 
 // documents returns the contents of every Markdown file in the module, keyed by path.
@@ -96,6 +99,32 @@ func TestLinkRuleFindsDeadFilesAndHeadings(t *testing.T) {
 	if got := deadLinks("docs/a.md", all, exists); len(got) != 2 {
 		t.Errorf("want c.md and b.md#no, got %q", got)
 	}
+}
+
+var citedPage = regexp.MustCompile(`\bdocs/[\w/-]+\.md(?:#[\w-]+)?`)
+
+// deadCitations returns the pages and sections under docs that a plain text names, but that do not exist.
+func deadCitations(text string, all map[string]string) (dead []string) {
+	for _, citation := range citedPage.FindAllString(text, -1) {
+		name, anchor, _ := strings.Cut(citation, "#")
+		if page, found := all[name]; !found || anchor != "" && !anchors(page)[anchor] {
+			dead = append(dead, citation)
+		}
+	}
+	return dead
+}
+
+func TestPlainTextMustCiteExistingSections(t *testing.T) {
+	dead := deadCitations("docs/a.md, (docs/a.md#one), docs/a.md#two and docs/b.md.", map[string]string{"docs/a.md": "# One\n"})
+	require.Equal(t, []string{"docs/a.md#two", "docs/b.md"}, dead)
+}
+
+// readData decodes a TOML file of the module. An unknown key or a dead citation fails the test.
+func readData(t *testing.T, name string, into any) {
+	t.Helper()
+	content := readFiles(t, name)
+	require.NoError(t, toml.NewDecoder(strings.NewReader(content)).DisallowUnknownFields().Decode(into), name)
+	report(t, name+" cites what does not exist", deadCitations(content, documents(t)))
 }
 
 var documentName = regexp.MustCompile(`\bdocs/[a-z0-9/_-]+\.md\b`)

@@ -71,36 +71,12 @@ func specNames(pkg string, spec ast.Spec) []string {
 	return names
 }
 
-var codeSpan = regexp.MustCompile("`([^`]+)`")
+const parityFile = "test/rules/parity.toml"
 
-// parityRow is one row of a table in docs/dev/parity.md.
+// parityRow has the names of one feature in each language.
 type parityRow struct {
-	goNames, c, python []string
-	reason             string
-}
-
-// parityRows parses the tables of the page. A table with three columns has no Go column.
-func parityRows(document string) []parityRow {
-	var rows []parityRow
-	spans := func(cell string) (found []string) {
-		for _, m := range codeSpan.FindAllStringSubmatch(cell, -1) {
-			found = append(found, m[1])
-		}
-		return found
-	}
-	for line := range strings.Lines(document) {
-		cells := strings.Split(strings.Trim(strings.TrimSpace(line), "|"), "|")
-		if !strings.HasPrefix(line, "| `") || len(cells) < 3 {
-			continue
-		}
-		row := parityRow{reason: strings.TrimSpace(cells[len(cells)-1])}
-		if len(cells) == 4 {
-			row.goNames, cells = spans(cells[0]), cells[1:]
-		}
-		row.c, row.python = spans(cells[0]), spans(cells[1])
-		rows = append(rows, row)
-	}
-	return rows
+	Go, C, Python []string
+	Note          string
 }
 
 // matchesName reports whether a pattern from the table matches a name. The pattern may contain a star.
@@ -149,25 +125,25 @@ func parityFindings(rows []parityRow, offered []string, header, pythonInit, pyth
 	named := make(map[string]bool)
 	var patterns []string
 	for _, r := range rows {
-		for _, p := range r.goNames {
+		for _, p := range r.Go {
 			if !slices.ContainsFunc(offered, func(n string) bool { return matchesName(p, n) }) {
 				wrong = append(wrong, p+" is in the table and not in Go")
 			}
 			patterns = append(patterns, p)
 		}
-		for _, c := range r.c {
+		for _, c := range r.C {
 			named[c] = true
 			if !words[c] {
 				wrong = append(wrong, c+" is in the table and not in the header")
 			}
 		}
-		for _, p := range r.python {
+		for _, p := range r.Python {
 			if !python[p] {
 				wrong = append(wrong, p+" is in the table and not in the Python package")
 			}
 		}
-		if (len(r.c) == 0 || len(r.python) == 0) && r.reason == "" {
-			wrong = append(wrong, strings.Join(append(r.goNames, r.c...), ", ")+" is missing in a language, without a reason")
+		if (len(r.C) == 0 || len(r.Python) == 0) && r.Note == "" {
+			wrong = append(wrong, strings.Join(append(r.Go, r.C...), ", ")+" is missing in a language, without a reason")
 		}
 	}
 	for _, name := range offered {
@@ -183,21 +159,26 @@ func parityFindings(rows []parityRow, offered []string, header, pythonInit, pyth
 	return wrong
 }
 
-func TestParityPageCoversEveryGoCAndPythonName(t *testing.T) {
+func TestParityTableCoversEveryGoCAndPythonName(t *testing.T) {
 	var offered []string
 	for _, s := range sources(t) {
 		if !s.test && slices.Contains(parityPackages, s.pkg) {
 			offered = append(offered, exportedNames(s)...)
 		}
 	}
-	wrong := parityFindings(parityRows(readFiles(t, "docs/dev/parity.md")), offered,
+	var table struct{ Row []parityRow }
+	readData(t, parityFile, &table)
+	wrong := parityFindings(table.Row, offered,
 		readFiles(t, "bindings/c/include/oarlock.h"),
 		readFiles(t, "bindings/python/oarlock/__init__.py"), readFiles(t, "bindings/python/oarlock/testing.py"))
-	report(t, "docs/dev/parity.md against Go, the header and the Python package", wrong)
+	report(t, parityFile+" against Go, the header and the Python package", wrong)
 }
 
 func TestParityRuleFindsEachKindOfGap(t *testing.T) {
-	rows := parityRows("| `server.Open` | `oar_open`, `oar_gone` | `Server`, `testing.Cluster`, `Gone` | |\n| `server.Old` | - | - | |\n")
+	rows := []parityRow{
+		{Go: []string{"server.Open"}, C: []string{"oar_open", "oar_gone"}, Python: []string{"Server", "testing.Cluster", "Gone"}},
+		{Go: []string{"server.Old"}},
+	}
 	header := "OAR_API oar_status oar_open(int a);\nOAR_API oar_status oar_new(int a);\n"
 	wrong := parityFindings(rows, []string{"server.Open", "server.New"}, header, "__all__ = [\"Server\"]", "__all__ = [\"Cluster\", \"Gone\"]")
 	for _, want := range []string{

@@ -1,15 +1,30 @@
 package rules
 
 import (
+	"cmp"
 	"fmt"
 	"go/ast"
+	"maps"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/require"
 )
 
-const propertiesPage = "docs/dev/what-must-hold.md"
+const (
+	testingPage    = "docs/dev/testing.md"
+	propertiesFile = "test/rules/properties.toml"
+)
+
+// property is an entry of propertiesFile, which explains the keys.
+type property struct {
+	Holds, Source, Note string
+	ByConstruction      string `toml:"by_construction"`
+	Tests               []string
+}
 
 // These patterns match the references that a page about tests may contain in backticks.
 var (
@@ -21,7 +36,7 @@ var (
 	simNamed   = regexp.MustCompile(`^sim (situation|fault) "([^"]+)"$`)
 	otherTest  = regexp.MustCompile(`^(bindings/\S+\.(?:c|py))(?:::(\w+))?$`)
 	almostTest = regexp.MustCompile(`\b(Test|Fuzz)[A-Z]|^(story|logtest|transporttest|smtest): |^sim \w`)
-	recordRow  = regexp.MustCompile(`^\| ([A-Z]\d\d) \|`)
+	goFile     = regexp.MustCompile("`([a-z_]+/[a-z_/]+\\.go)`")
 	suiteFiles = map[string]string{
 		"logtest": "persistentlog/logtest/logtest.go", "transporttest": "transport/transporttest/transporttest.go",
 		"smtest": "statemachine/smtest/smtest.go",
@@ -86,63 +101,65 @@ func missingTest(name string, tests map[string]bool, read func(string) string) (
 	return "", false
 }
 
-// testingFaults returns the errors on a page about tests: references to missing tests, rows with neither a test nor a
-// reason, and duplicate row numbers.
-func testingFaults(page string, tests map[string]bool, read func(string) string) (faults []string, rows int) {
-	seen := make(map[string]bool)
-	for _, line := range strings.Split(page, "\n") {
-		held := false
+// testingFaults returns the tests and the Go files that a text names in backticks, but that do not exist.
+func testingFaults(text string, tests map[string]bool, read func(string) string) (faults []string) {
+	for line := range strings.Lines(text) {
 		for _, m := range quoted.FindAllStringSubmatch(line, -1) {
-			wrong, counts := missingTest(m[1], tests, read)
-			held = held || counts
-			if wrong != "" {
+			if wrong, _ := missingTest(m[1], tests, read); wrong != "" {
 				faults = append(faults, wrong)
 			}
 		}
-		m := recordRow.FindStringSubmatch(line)
-		if m == nil {
-			continue
-		}
-		rows++
-		if seen[m[1]] {
-			faults = append(faults, m[1]+" is there twice")
-		}
-		seen[m[1]] = true
-		columns := strings.Split(strings.Trim(line, "| "), " | ")
-		last := columns[len(columns)-1]
-		if !held && !strings.HasPrefix(last, "later: ") && !strings.HasPrefix(last, "*by construction*: ") {
-			faults = append(faults, m[1]+" is held by nothing")
-		}
-		if strings.HasPrefix(last, "*by construction*: ") && !regexp.MustCompile("`[a-z_/]+\\.go`").MatchString(last) && !held {
-			faults = append(faults, m[1]+" names no place in the code")
-		}
 	}
-	return faults, rows
-}
-
-func TestEveryTestThatThePageNamesExists(t *testing.T) {
-	read := readerOfModule(t)
-	pages := documents(t)["docs/dev/testing.md"] + documents(t)[propertiesPage]
-	faults, rows := testingFaults(pages, testNames(t), read)
-	for _, m := range regexp.MustCompile("`([a-z_/]+\\.go)`").FindAllStringSubmatch(pages, -1) {
-		if strings.Contains(m[1], "/") && read(m[1]) == "" {
+	for _, m := range goFile.FindAllStringSubmatch(text, -1) {
+		if read(m[1]) == "" {
 			faults = append(faults, m[1]+": no such file")
 		}
 	}
-	if rows < 90 {
-		faults = append(faults, fmt.Sprintf("only %d rows are read: the pattern is broken", rows))
-	}
-	report(t, "docs/dev/testing.md and "+propertiesPage, faults)
+	return faults
 }
 
-// Each planted bug in sim/mutants names the row of docs/dev/what-must-hold.md that it violates.
-func TestPlantedBugsReferToExistingRows(t *testing.T) {
-	page := documents(t)[propertiesPage]
-	number := regexp.MustCompile(`\b[A-Z]\d\d\b`)
+var propertyID = regexp.MustCompile(`\b[A-Z]\d\d\b`)
+
+// faults returns the missing tests of a property. A property without tests must name the file that makes it hold.
+func (p property) faults(id string, tests map[string]bool, read func(string) string) (faults []string) {
+	if propertyID.FindString(id) != id || p.Holds == "" {
+		faults = append(faults, id+" needs an id such as E01, and a statement")
+	}
+	for _, name := range p.Tests {
+		if wrong, counts := missingTest(name, tests, read); !counts {
+			faults = append(faults, id+": "+cmp.Or(wrong, name+": not a test"))
+		}
+	}
+	if len(p.Tests) == 0 && !goFile.MatchString(p.ByConstruction) {
+		faults = append(faults, id+" names neither a test nor a place in the code")
+	}
+	return faults
+}
+
+func TestEveryTestThatThePageNamesExists(t *testing.T) {
+	report(t, testingPage, testingFaults(readFiles(t, testingPage), testNames(t), readerOfModule(t)))
+}
+
+func TestEveryPropertyIsVerified(t *testing.T) {
+	var properties map[string]property
+	readData(t, propertiesFile, &properties) // TOML refuses a repeated id.
+	require.Greater(t, len(properties), 100)
+	tests, read := testNames(t), readerOfModule(t)
+	faults := testingFaults(read(propertiesFile), tests, read)
+	for _, id := range slices.Sorted(maps.Keys(properties)) {
+		faults = append(faults, properties[id].faults(id, tests, read)...)
+	}
+	report(t, propertiesFile, faults)
+}
+
+// A planted bug in sim/mutants may name the properties that it violates.
+func TestPlantedBugsReferToExistingProperties(t *testing.T) {
+	var properties map[string]property
+	readData(t, propertiesFile, &properties)
 	var missing []string
 	named := 0
 	walk(t, func(name, full string) {
-		if !strings.HasPrefix(name, "sim/mutants/bugs/") {
+		if !strings.HasPrefix(name, "sim/mutants/") || !strings.HasSuffix(name, ".patch") {
 			return
 		}
 		content, err := os.ReadFile(full)
@@ -150,13 +167,13 @@ func TestPlantedBugsReferToExistingRows(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, line := range strings.Split(string(content), "\n") {
-			for _, row := range number.FindAllString(line, -1) {
+			for _, id := range propertyID.FindAllString(line, -1) {
 				if !strings.HasPrefix(line, "Stands for:") {
 					continue
 				}
 				named++
-				if !strings.Contains(page, "\n| "+row+" |") {
-					missing = append(missing, name+": "+row)
+				if _, found := properties[id]; !found {
+					missing = append(missing, name+": "+id)
 				}
 			}
 		}
@@ -164,7 +181,7 @@ func TestPlantedBugsReferToExistingRows(t *testing.T) {
 	if named == 0 {
 		t.Error("no bug says what it stands for: the pattern is broken")
 	}
-	report(t, "rows that planted bugs stand for", missing)
+	report(t, "properties that planted bugs stand for", missing)
 }
 
 func TestTestingRuleFindsMissingTests(t *testing.T) {
@@ -173,33 +190,38 @@ func TestTestingRuleFindsMissingTests(t *testing.T) {
 		return map[string]string{
 			"raft/testdata/stories/one.txt": "> servers 3", "sim/internal/engine/checks.go": `&check{7, "x"`, "sim/internal/engine/coverage.go": `sawX: "a log was cut"`,
 			"persistentlog/logtest/logtest.go": `{"Bytes", f}`, "bindings/c/tests/a.c": "int main", "bindings/python/tests/b.py": "def test_c():",
+			"raft/clock.go": "package raft",
 		}[name]
 	}
-	for line, wrong := range map[string]bool{
-		"| E01 | x | y | `raft.TestA` |":                                 false,
-		"| E01 | x | y | `raft.TestB` |":                                 true,
-		"| E01 | x | y | `story: one` |":                                 false,
-		"| E01 | x | y | `story: two` |":                                 true,
-		"| E01 | x | y | `sim rule 7` |":                                 false,
-		"| E01 | x | y | `sim rule 8` |":                                 true,
-		"| E01 | x | y | `sim situation \"a log was cut\"` |":            false,
-		"| E01 | x | y | `sim situation \"a log was burnt\"` |":          true,
-		"| E01 | x | y | `logtest: Bytes` |":                             false,
-		"| E01 | x | y | `logtest: Bits` |":                              true,
-		"| E01 | x | y | `bindings/c/tests/a.c` |":                       false,
-		"| E01 | x | y | `bindings/c/tests/b.c` |":                       true,
-		"| E01 | x | y | `bindings/python/tests/b.py::test_c` |":         false,
-		"| E01 | x | y | `bindings/python/tests/b.py::test_d` |":         true,
-		"| E01 | x | y | `TestA` |":                                      true,
-		"| E01 | x | y | by nobody |":                                    true,
-		"| E01 | x | y | later: with changes |":                          false,
-		"| E01 | x | y | *by construction*: see (`raft/clock.go`) |":     false,
-		"| E01 | x | y | *by construction*: it is so |":                  true,
-		"| E01 | x | y | `raft.TestA` |\n| E01 | x | y | `raft.TestA` |": true,
-		"it is held by `raft.TestB` and by `server.Open` and `x.go`":     true,
+	for name, wrong := range map[string]bool{
+		"raft.TestA":                         false,
+		"raft.TestB":                         true,
+		"story: one":                         false,
+		"story: two":                         true,
+		"sim rule 7":                         false,
+		"sim rule 8":                         true,
+		`sim situation "a log was cut"`:      false,
+		`sim situation "a log was burnt"`:    true,
+		"logtest: Bytes":                     false,
+		"logtest: Bits":                      true,
+		"bindings/c/tests/a.c":               false,
+		"bindings/c/tests/b.c":               true,
+		"bindings/python/tests/b.py::test_c": false,
+		"bindings/python/tests/b.py::test_d": true,
+		"TestA":                              true,
 	} {
-		if faults, _ := testingFaults(line, tests, read); (len(faults) > 0) != wrong {
-			t.Errorf("%s: findings %q", line, faults)
-		}
+		require.Equal(t, wrong, testingFaults("see `"+name+"`", tests, read) != nil, name)
+		require.Equal(t, wrong, property{Holds: "x", Tests: []string{name}}.faults("E01", tests, read) != nil, name)
+	}
+	require.Empty(t, testingFaults("`server.Open`, `x.go` and `raft/clock.go`", tests, read))
+	require.NotEmpty(t, testingFaults("`raft/gone.go`", tests, read))
+
+	constructed := property{Holds: "x", ByConstruction: "see `raft/clock.go`"}
+	require.Empty(t, constructed.faults("E01", tests, read))
+	require.NotEmpty(t, constructed.faults("E1", tests, read))
+	for _, p := range []property{
+		{Holds: "x"}, {Holds: "x", Tests: []string{"by nobody"}}, {Holds: "x", ByConstruction: "it is so"}, {Tests: []string{"raft.TestA"}},
+	} {
+		require.NotEmpty(t, p.faults("E01", tests, read), "%+v", p)
 	}
 }

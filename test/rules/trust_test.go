@@ -53,7 +53,7 @@ func patchesFunction(patch, file, source, function string) bool {
 
 func TestEachInvariantOnThePageOfTrustHasItsFunctionTestsAndPlantedBug(t *testing.T) {
 	page, read := documents(t)[trustPage], readerOfModule(t)
-	faults, _ := testingFaults(page, testNames(t), read)
+	faults := testingFaults(page, testNames(t), read)
 	for _, m := range plantedBug.FindAllStringSubmatch(page, -1) {
 		if read("sim/mutants/bugs/"+m[1]+".patch")+read("sim/mutants/tests/"+m[1]+".patch") == "" {
 			faults = append(faults, m[1]+": no such planted bug")
@@ -139,7 +139,7 @@ func TestPageOfTrustListsTheFilesThatWriteTheStateOfConsensus(t *testing.T) {
 func TestExampleOfAPlantedBugIsARealOne(t *testing.T) {
 	patch := readerOfModule(t)("sim/mutants/bugs/older-term-committed-by-counting.patch")
 	require.NotEmpty(t, patch)
-	require.True(t, strings.Contains(documents(t)["docs/dev/mutants.md"], "```\n"+patch+"```"), "copy the patch into the page:\n%s", patch)
+	require.True(t, strings.Contains(documents(t)[testingPage], "```\n"+patch+"```"), "copy the patch into the page:\n%s", patch)
 }
 
 func TestIndexOfExamplesListsEachOne(t *testing.T) {

@@ -16,7 +16,7 @@ import (
 	"github.com/oarlock/oarlock/test/world/internal/virtual"
 )
 
-// This file has the known limits of the product that would break a rule (docs/dev/world.md#exceptions). Each is
+// This file has the known limits of the product that would break a rule (docs/dev/testing.md#exceptions). Each is
 // excused only by evidence of its cause in the run, never by the seed or the environment. scenes.go provokes each of them.
 
 // exception names a known limit of the product.

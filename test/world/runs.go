@@ -130,7 +130,7 @@ func compareRuns(first, second string) *failure {
 	a, b := strings.Split(first, "\n"), strings.Split(second, "\n")
 	for i := range min(len(a), len(b)) {
 		if a[i] != b[i] {
-			return &failure{Move: "end", Rule: ruleHarness, What: "the seed does not repeat (see docs/dev/world.md)", Detail: a[i] + "\n" + b[i]}
+			return &failure{Move: "end", Rule: ruleHarness, What: "the seed does not repeat (see docs/dev/testing.md)", Detail: a[i] + "\n" + b[i]}
 		}
 	}
 	return nil

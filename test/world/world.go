@@ -2,7 +2,7 @@
 
 // Package world tests the whole product in virtual time: servers, clients, archivers and the oarlock command, on the
 // machines of package virtual. A simulated operator performs random procedures (moves), including mistakes, often during
-// faults. docs/dev/world.md describes the rules, and how to run the test. The package is only for oarlock's own tests,
+// faults. docs/dev/testing.md describes the rules, and how to run the test. The package is only for oarlock's own tests,
 // and may change at any time.
 //
 // Start reading at plan.go, which lists the moves, and at checks.go, which runs after each of them.
