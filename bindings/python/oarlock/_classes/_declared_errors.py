@@ -156,7 +156,10 @@ class DeclaredErrors:
             raise TypeError(f"{owner}: errors lists {cls.__name__}, which only its constructor can create: raise another class")
 
     def rebuild(self, text: str, details: Any) -> Optional[Exception]:
-        """Returns the exception for an answer, or None if the answer names no class that this program declares."""
+        """Returns the exception for an answer, or None if the answer names no class that this program declares.
+
+        The text never selects the class, because it may hold the data of users.
+        """
         names = details["Classes"] if isinstance(details, dict) and "Classes" in details else ()
         cls = next((self.classes[name] for name in names if name in self.classes), None)
         if cls is None:

@@ -105,7 +105,7 @@ def _watching_class(t: Type, initial: dict[str, Any], read: set[str], counter: I
                 read.add(name)
         return value
 
-    t.cls.__getattribute__ = watch
+    t.cls.__getattribute__ = watch  # Descriptors would miss vars(self).
     try:
         yield
     finally:

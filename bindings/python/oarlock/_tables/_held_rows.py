@@ -69,7 +69,10 @@ class _RowClasses:
 
 class HeldRows:
     """A count of references only raises a suspicion, because garbage, a traceback or a log record may hold a row.
-    The proof is a path to the row from the state, or from another row. ``warn`` gets a text and its topic."""
+    The proof is a path to the row from the state, or from another row. ``warn`` gets a text and its topic.
+
+    Collecting the garbage instead would pause for the whole heap. A shared part of a row gives no warning: a copy is usually meant.
+    """
 
     def __init__(self, tables: Iterable[Rows], warn: Callable[[str, str], None]) -> None:
         self._warn = warn

@@ -24,7 +24,10 @@ class Schedule(NamedTuple):
     report: Callable[[str, str, Optional[Exception]], object]  # It gets the field, the key and the outcome of each timer.
 
     def expire(self, now: int) -> None:
-        """Afterwards, no timer is due at that time."""
+        """Afterwards, no timer is due at that time.
+
+        A timer that a method has made due moves to the next nanosecond, so an entry always ends.
+        """
         fields: list[tuple[str, Timers]] = [(name, getattr(self.state, name)) for name in self.methods]
         listed = sorted((row.due, position, key) for position, (_, timers) in enumerate(fields) for key, row in timers._until(now))
         for due, position, key in listed:

@@ -102,7 +102,11 @@ class NamedTupleRecord(Record):
 
 
 class TypedDictRecord(Record):
-    """A TypedDict keeps exactly the keys that were sent, in their order."""
+    """A TypedDict keeps exactly the keys that were sent, in their order.
+
+    In the state it is a dict of Any, because it has no class to recognize. Only calls and results check its keys: resetting
+    an inactive one could erase an older program's data. A key cannot be dropped, because only replaying replicas would lose it.
+    """
 
     kind = "TypedDict"
     built_in = dict

@@ -1,4 +1,7 @@
-"""Finds the attributes in a snapshot that a program has renamed without declaring it."""
+"""Finds the attributes in a snapshot that a program has renamed without declaring it.
+
+They are only reported. The evidence depends on the state, so a refusal could stop an unchanged program at any restart.
+"""
 
 from __future__ import annotations
 

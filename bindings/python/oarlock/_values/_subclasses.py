@@ -1,4 +1,7 @@
-"""Describes classes that a state holds although no annotation names them. Most are subclasses of declared ones."""
+"""Describes classes that a state holds although no annotation names them. Most are subclasses of declared ones.
+
+They get no schema items, because those would depend on the order of imports.
+"""
 
 from __future__ import annotations
 

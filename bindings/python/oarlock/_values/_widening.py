@@ -36,6 +36,7 @@ def _former(t: Type, schema: Schema, position: str) -> Type:
     if member.cls in (list, tuple) or member.paired or (member.form is not None and member.form.plain in t.by_class):
         raise _refusal(t, "a call with the old type could be taken for another member of the union")
     for inner in member.walk():
+        # A union changes the paths inside it. The activation finds extra fields by path, and a recursion names its target so.
         if EXTRA in inner.keys:
             raise _refusal(t, "it holds a model with extra fields")
         if inner.target is not None and not inner.target.path.startswith(member.path):
@@ -44,7 +45,10 @@ def _former(t: Type, schema: Schema, position: str) -> Type:
 
 
 def _former_member(t: Type, schema: Schema, position: str) -> Variant:
-    """A schema names no class. Its fields are no proof, because the right class may have lost one by mistake."""
+    """A schema names no class. Its fields are no proof, because the right class may have lost one by mistake.
+
+    The order of the members is no proof either, because ``typing`` caches equal unions in any order.
+    """
     candidates = [v for v in t.variants if v.type.kind == schema.kind(position) and t.widened_from in (None, v.type.cls)]
     fitting = [v for v in candidates if schema.fits_into(v.type, position)]
     if not fitting:

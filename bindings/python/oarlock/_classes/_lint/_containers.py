@@ -1,4 +1,8 @@
-"""Finds a release that gives a field another class of container, because an existing group keeps the old one."""
+"""Finds a release that gives a field another class of container, because an existing group keeps the old one.
+
+No schema tells a dict from a defaultdict in a loose field, so no activation can wait for this. Only a difference that nothing
+but an edit explains may refuse a start, because an unchanged program must be able to restart.
+"""
 
 from __future__ import annotations
 

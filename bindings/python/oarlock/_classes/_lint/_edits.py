@@ -43,7 +43,10 @@ class Assignments:
 
 def fields_without_default(own: Type, active: Type, initial: Any) -> Iterator[tuple[type, str, Finding]]:
     """Yields each new field that the activation would leave empty, with its class and name. ``own`` is the program's type
-    under its own schema, and ``initial`` is a new state."""
+    under its own schema, and ``initial`` is a new state.
+
+    It does not look for stored objects, because a command can add one after the leader's trial snapshot.
+    """
     inactive = {t.path: t.inactive for t in active.walk()}
     from_constructor = set(_paths_of_objects(own, initial))
     for t in own.walk():
