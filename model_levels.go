@@ -7,7 +7,7 @@ import (
 )
 
 // A model that gets no SetSchema runs inside another state machine, or without a server. This file chooses its level
-// (design/levels.md#a-wrapped-model).
+// (design/upgrades.md#wrapped-layers).
 
 func init() { typed.LevelWithoutState = apply.LevelWithoutState }
 

@@ -13,7 +13,7 @@ import (
 )
 
 // Many simultaneous calls of Model.Read form a batch, whose one query runs their functions in turn
-// (design/reads.md#batches-of-a-model). If anything unusual happens, the remaining calls send their own queries. So waiting,
+// (design/server.md#rounds). If anything unusual happens, the remaining calls send their own queries. So waiting,
 // retries and errors have one implementation.
 
 const (

@@ -9,7 +9,7 @@ import (
 )
 
 // A program with shards often runs the same model in group 1, and leaves that group empty. Model.Read and Model.Wait would
-// then answer from the wrong state (design/reads.md#reads-beside-shards).
+// then answer from the wrong state (design/server.md#local-reads).
 
 // groupUse says whether a machine's group has executed a command.
 type groupUse uint8

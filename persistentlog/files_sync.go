@@ -6,7 +6,7 @@ import (
 )
 
 // overlappedFile is a File that can be synced while its writer continues, so that the processor and the disk work at
-// the same time (design/snapshots.md#pebble). The wrapped File must allow that, as a file of the operating system does.
+// the same time (design/storage.md#pebble). The wrapped File must allow that, as a file of the operating system does.
 type overlappedFile struct {
 	File
 	syncing sync.WaitGroup

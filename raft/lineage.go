@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// Lineage is what a replica knows about the committed log beyond its own entries (design/old-copies.md). The server passes
+// Lineage is what a replica knows about the committed log beyond its own entries (design/consensus.md#old-copies). The server passes
 // it from the leader to the members, and stores it. It may be late or lost: fewer old copies are then recognized.
 type Lineage struct {
 	Marks   []StoreMark

@@ -3,7 +3,7 @@ package raft
 import "slices"
 
 // A store that was put back to an old copy lacks entries that it has acknowledged, so its vote does not show that a
-// candidate has all committed entries (design/old-copies.md#the-rule-for-votes).
+// candidate has all committed entries (design/consensus.md#the-rule-for-votes).
 
 // The values of Message.lastLeader that are not an Origin.Leader.
 const (

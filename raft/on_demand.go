@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// A server whose state machine has its own storage need not keep snapshots (design/snapshots.md#on-demand). Its snapshot
+// A server whose state machine has its own storage need not keep snapshots (design/storage.md#on-demand). Its snapshot
 // pointer is then a sync point: it shows that the state machine has made an index durable, and refers to no snapshot
 // file. As leader, such a server takes a snapshot only when a member needs one.
 

@@ -139,7 +139,7 @@ func (n *Node) startRound() {
 }
 
 // mayNarrowRound reports whether the next round may go only to the quorum that has confirmed the previous one
-// (design/reads.md#rounds). A member that has forwarded a read needs its heartbeat, to learn the commit index.
+// (design/server.md#rounds). A member that has forwarded a read needs its heartbeat, to learn the commit index.
 func (n *Node) mayNarrowRound() bool {
 	l := &n.leadership
 	followsConfirmedReadRound := l.readRound == l.round && l.confirmedRound == l.round

@@ -3,7 +3,7 @@ package raft
 import "time"
 
 // A stream is a snapshot that the leader's state machine writes while the member's restores it
-// (design/snapshots.md#streams). It is offered and fetched like a file, but belongs to one member, and no snapshot
+// (design/storage.md#streams). It is offered and fetched like a file, but belongs to one member, and no snapshot
 // pointer ever names it.
 
 // streamSize marks a stream, whose size is unknown until its end.

@@ -1,6 +1,6 @@
 package server_test
 
-// These tests cover the rules below level 4 (design/seals.md#below-level-4). They imitate the record and the reports of 0.11.0.
+// These tests cover the rules below level 4 (design/upgrades.md#below-level-4). They imitate the record and the reports of 0.11.0.
 
 import (
 	"encoding/json"

@@ -12,7 +12,7 @@ import (
 )
 
 // If the state machine has views, the apply queue only takes a view for a job of queries, and passes both to the group's
-// viewRunner (design/reads.md#views).
+// viewRunner (design/server.md#views).
 
 // viewRunner runs the queries of one group side by side. A query begins on the newest view, so the limit on running queries
 // also bounds the open views.

@@ -15,7 +15,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// This file has the caller's part of a bootstrap (design/node.md#the-permission-to-bootstrap). A permission lasts for one
+// This file has the caller's part of a bootstrap (design/members.md#the-permission-to-bootstrap). A permission lasts for one
 // attempt of one server, so the caller repeats it until the cluster exists.
 
 // bootstrapPause is the pause between two rounds of permissions.

@@ -14,7 +14,7 @@ import (
 
 // Some code gets no level: a table in a variable, or a model for which its wrapper has built an Entry. So the Applier marks
 // the call stack in its calls of a state machine, and lists the old entries that it is executing
-// (design/levels.md#code-without-a-level).
+// (design/upgrades.md#code-without-a-level).
 
 // AtLevel runs call, which passes entries of the given level to a state machine, so that CallingLevel finds that level.
 func AtLevel(level uint64, call func()) {

@@ -16,7 +16,7 @@ import (
 )
 
 // The log does not show which commands the session table dropped, or which step of a rollback replaced the state. The
-// Applier marks those entries, and stores the marks in a local record (design/reads.md#feed). Re-executing an entry
+// Applier marks those entries, and stores the marks in a local record (design/server.md#feed). Re-executing an entry
 // recreates its mark, so the record is needed only for entries that a restarted replica does not execute again.
 
 const (

@@ -14,7 +14,7 @@ import (
 )
 
 // Any number of commands may be refused, so the feed keeps those marks without a limit, in about a byte each
-// (design/reads.md#refused-commands).
+// (design/server.md#refused-commands).
 
 // Refuser is a layer whose results show the feed which commands were refused. A durable machine's method is ignored.
 type Refuser interface {

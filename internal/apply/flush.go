@@ -7,7 +7,7 @@ import (
 )
 
 // Flusher is a statemachine.DurableSyncer whose synced state may still depend on write-ahead logs. Operators delete such
-// files by mistake, so the server keeps the entries that could replace them (design/snapshots.md#deleted-files).
+// files by mistake, so the server keeps the entries that could replace them (design/storage.md#deleted-files).
 type Flusher interface {
 	// FlushDurable makes the state up to entry through independent of those files, unless the disk is too full for that. It
 	// runs concurrently with all other methods.

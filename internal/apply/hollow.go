@@ -15,7 +15,7 @@ import (
 )
 
 // A machine's own Snapshot may leave out the whole state. So until one snapshot has differed from that of the empty state,
-// such a snapshot is refused if commands have been executed (design/snapshots.md#hollow-snapshots).
+// such a snapshot is refused if commands have been executed (design/storage.md#hollow-snapshots).
 
 // ErrHollow means that a snapshot was refused, because it may lack the state.
 var ErrHollow = errors.New("the state machine has executed commands, but each of its snapshots equals that of its empty state: " +

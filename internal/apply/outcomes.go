@@ -7,7 +7,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Outcome is what the caller of a command gets, in a form that two builds can compare (design/seals.md#answers). Its
+// Outcome is what the caller of a command gets, in a form that two builds can compare (design/upgrades.md#answers). Its
 // values are part of the protocol between servers. Any other than the following is the checksum of a successful result.
 type Outcome uint32
 

@@ -5,7 +5,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// ProgressFollower is a layer whose queries depend on how far the log is executed (design/watches.md).
+// ProgressFollower is a layer whose queries depend on how far the log is executed (design/tables.md#watches).
 type ProgressFollower interface {
 	// FollowProgress follows each batch of entries and each replacement of the state, before any query.
 	FollowProgress(p watch.Progress)

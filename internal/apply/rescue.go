@@ -58,7 +58,7 @@ func (l *Loaded) load(m statemachine.Durable) (index uint64, records []statemach
 }
 
 // Rescue writes the state that a durable machine has stored to a file of the RecoveryGroup, unless an intact one exists
-// (design/snapshots.md#rescue). It returns the state's last entry, or 0 if the machine has none. No replica may be using
+// (design/storage.md#rescue). It returns the state's last entry, or 0 if the machine has none. No replica may be using
 // the machine. c.Log may be nil or damaged. limit wraps the file's writer.
 func Rescue(ctx context.Context, c Config, limits raft.GroupLimits, limit func(io.Writer) io.Writer) (_ raft.Index, err error) {
 	defer panics.Recover(func() string { return "save the stored state" }, &err)

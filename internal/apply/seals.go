@@ -12,7 +12,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// The Applier compares its state with the seals (design/seals.md). Its caller chooses the checks that are worth a hash: it ends a
+// The Applier compares its state with the seals (design/upgrades.md#seals). Its caller chooses the checks that are worth a hash: it ends a
 // batch there, and calls Observe.
 
 // Standing is what the seals have shown about the state.

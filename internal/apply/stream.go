@@ -17,7 +17,7 @@ import (
 )
 
 // A machine that restores a stream switches to the new state before the log points to that state. InstallRecord is the
-// local record that explains such a machine after a crash (design/snapshots.md#streams). It has the id of the store, and
+// local record that explains such a machine after a crash (design/storage.md#streams). It has the id of the store, and
 // then the stream's metadata.
 const InstallRecord = "installing"
 

@@ -9,7 +9,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// syncerOf returns nil unless the machine is Durable and has opted in to snapshots on demand (design/snapshots.md#on-demand).
+// syncerOf returns nil unless the machine is Durable and has opted in to snapshots on demand (design/storage.md#on-demand).
 func syncerOf(m statemachine.StateMachine) statemachine.DurableSyncer {
 	if _, durable := m.(statemachine.Durable); !durable {
 		return nil

@@ -8,7 +8,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// PanicSurvivor is a layer that undoes a command or timer whose function hits a runtime error (design/transactions.md#panics).
+// PanicSurvivor is a layer that undoes a command or timer whose function hits a runtime error (design/tables.md#panics).
 type PanicSurvivor interface {
 	// TakePanic returns the first such panic since its last call, or nil. It follows each command and each call of Expire.
 	// New calls it too, which tells the layer that its panics are reported.

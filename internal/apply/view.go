@@ -9,7 +9,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// A Viewer is a layer whose queries can read the state of one moment while commands run (design/reads.md#views).
+// A Viewer is a layer whose queries can read the state of one moment while commands run (design/server.md#views).
 type Viewer interface {
 	// HasViews reports whether View may be called. It never changes.
 	HasViews() bool
@@ -27,7 +27,7 @@ type MachineView interface {
 	Close()
 }
 
-// A Caller waits for the answer to a query (design/reads.md#abandoned-queries).
+// A Caller waits for the answer to a query (design/server.md#abandoned-queries).
 type Caller interface {
 	// Departure returns the query's outcome if nobody waits for it any more, or else nil. It is safe for concurrent use.
 	Departure() error

@@ -16,7 +16,7 @@ import (
 
 // A query that may wait runs in the apply queue, even on a ConcurrentQuerier. So no batch can run after the machine answers
 // "not yet" and before the query is added to the WaitList. On a view one can, so the list records the marks that such a
-// query misses (design/reads.md#waiting).
+// query misses (design/server.md#waiting).
 
 // WaiterLimit bounds the waiting queries of all groups of a server. It is safe for concurrent use.
 type WaiterLimit struct {

@@ -309,7 +309,7 @@ func (w *window) slot(sequence uint64) **call { return &w.slots[sequence&uint64(
 func (w *window) isFull() bool { return w.next >= w.floor+w.size }
 
 // isStalled reports whether the window is full although most of its calls have ended. Its oldest call may be a new command,
-// which the leader keeps for up to 30 s (design/upgrades.md#new-commands).
+// which the leader keeps for up to 30 s (design/upgrades.md#admission).
 func (w *window) isStalled(now time.Duration) bool {
 	return w.loan == nil && w.isFull() && w.pending <= w.size/2 && now-w.at(w.floor).sentAt >= stallTimeMin
 }

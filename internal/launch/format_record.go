@@ -17,7 +17,7 @@ import (
 )
 
 // FormatRecord is the line which shows that a member's directory was formatted for a new cluster. It is kept outside that
-// directory, so that it remains if the disk is not mounted (design/node.md#a-repeated-first-step).
+// directory, so that it remains if the disk is not mounted (design/members.md#the-permission-to-bootstrap).
 type FormatRecord struct {
 	dir     datadir.Dir
 	cluster raft.ClusterID

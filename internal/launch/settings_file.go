@@ -25,7 +25,7 @@ const fileBytesMax = 1 << 20
 // pathKeys are the keys whose relative paths start at the file's directory.
 var pathKeys = []string{secretFileKey, "tls.certificate", "tls.key", "tls.authorities", "archive.directory", "start.from_backup"}
 
-// settingsFile is the operator's file, whose keys win over the program's options (design/node.md#settings). The zero
+// settingsFile is the operator's file, whose keys win over the program's options (design/members.md#the-node). The zero
 // value stands for no file.
 type settingsFile struct {
 	path   string // absolute

@@ -1,4 +1,4 @@
-// Package lineage encodes a raft.Lineage, for the leader's notice and for a replica's local record (design/old-copies.md).
+// Package lineage encodes a raft.Lineage, for the leader's notice and for a replica's local record (design/consensus.md#old-copies).
 package lineage
 
 import (

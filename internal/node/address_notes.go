@@ -21,7 +21,7 @@ import (
 	"github.com/oarlock/oarlock/transport/tcp"
 )
 
-// This file finds addresses that keep other machines away from a server. It only reports them (design/node.md#addresses).
+// This file finds addresses that keep other machines away from a server. It only reports them (design/members.md#addresses).
 
 const (
 	addressCheckInterval = time.Second

@@ -12,7 +12,7 @@ import (
 )
 
 // KeepLog lets a stopped server vote and serve with its log again, even if that log has contradicted a leader's
-// (design/members.md#histories) or is an old copy (design/old-copies.md). It returns the groups that have recorded one of
+// (design/members.md#histories) or is an old copy (design/consensus.md#old-copies). It returns the groups that have recorded one of
 // those findings. It fails if there is none, so that it cannot stay in a script and accept a copy that nobody has noticed yet.
 func KeepLog(s *Spec) (kept []raft.GroupID, err error) {
 	log, err := s.openLog(discardLogger)

@@ -18,7 +18,7 @@ import (
 // A cluster that a list of members begins from a backup has one voter at first. If that voter acknowledged a write and
 // lost its disk, all servers would be empty again, and begin a second history. So it refuses commands until a majority
 // of the list are voters. The shards are copied later, one after the other, so each waits for its own voters too
-// (design/node.md#lists).
+// (design/members.md#lists).
 
 // heldVotersMax limits the voters that commands wait for. In a cluster with shards, further servers join as learners.
 const heldVotersMax = 5

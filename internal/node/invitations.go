@@ -15,7 +15,7 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// This file has the invited server's part of an addition; package admin has the caller's (design/node.md#invitations).
+// This file has the invited server's part of an addition; package admin has the caller's (design/members.md#invitations).
 // The caller repeats its invitation until the answer is a store id or a refusal.
 
 // shownFailuresMax limits the unreachable members that the refusal of an invitation names.

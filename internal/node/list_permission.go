@@ -10,7 +10,7 @@ import (
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
-// This file says which lists need an operator to begin their cluster (design/node.md#the-permission-to-bootstrap).
+// This file says which lists need an operator to begin their cluster (design/members.md#the-permission-to-bootstrap).
 
 // OnlyOnLoopback reports whether every member has the address localhost or a numeric loopback address. No name is looked
 // up: a machine often resolves its own name to a loopback address.

@@ -18,7 +18,7 @@ import (
 )
 
 // placedBackup is a backup that a member without a store has found in its data directory at its start
-// (design/node.md#a-placed-backup). Only the task that creates the store uses the fields.
+// (design/members.md#a-placed-backup). Only the task that creates the store uses the fields.
 type placedBackup struct {
 	cluster  raft.ClusterID
 	servers  map[string]string // the newest address of every server that it names, by id; nil until the file is read

@@ -16,7 +16,7 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// Pod describes a member that prepares its own volume and joins its cluster by itself (design/node.md#pods). The Spec of a pod
+// Pod describes a member that prepares its own volume and joins its cluster by itself (design/members.md#pods). The Spec of a pod
 // has a zero Cluster if neither the configuration nor the volume names one.
 type Pod struct {
 	Volume datadir.Volume

@@ -26,7 +26,7 @@ import (
 )
 
 // rescue writes the snapshots that `oarlock recover` needs of states on disk, at a start whose log may not let the server
-// run (design/snapshots.md#rescue).
+// run (design/storage.md#rescue).
 type rescue struct {
 	ctx       context.Context
 	spec      *Spec

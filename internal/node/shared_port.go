@@ -17,7 +17,7 @@ import (
 
 // A program's listener outlives the servers that use it: a repair opens a new server, and a failed Join is repeated. A
 // blocked Accept can be ended only by closing the listener. So one goroutine accepts for as long as the listener is
-// open, and each server gets its connections through an inbox of its own (design/node.md#shared-ports).
+// open, and each server gets its connections through an inbox of its own (design/members.md#addresses).
 
 // acceptLogInterval limits the log lines about errors of Accept, because each health check may cause one.
 const acceptLogInterval = time.Minute

@@ -13,7 +13,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// This file keeps a removed server from adding itself again (design/node.md#removed-servers).
+// This file keeps a removed server from adding itself again (design/members.md#removed-servers).
 
 // loadUsedIDs makes the server report the ids that it has saved or copied.
 func (s *Server) loadUsedIDs() {

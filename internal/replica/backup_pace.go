@@ -25,7 +25,7 @@ func allPaced(calls []Completion) bool {
 // jobPace throttles a job that writes or reads a whole snapshot. Such jobs embed it.
 type jobPace struct {
 	paced   bool          // only paced backups need the job
-	routine bool          // nobody waits for the job; see design/snapshots.md#pacing
+	routine bool          // nobody waits for the job; see design/storage.md#pacing
 	paused  time.Duration // the total time for which the job has paused
 
 	onStep func() time.Duration // see SetPacer; nil if the replica runs without a Server

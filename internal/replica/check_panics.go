@@ -9,7 +9,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// panicReports reports the commands and timers that a layer has undone after a runtime error (design/transactions.md#panics).
+// panicReports reports the commands and timers that a layer has undone after a runtime error (design/tables.md#panics).
 type panicReports struct {
 	basePart
 	count     uint64     // the panics that were reported

@@ -9,7 +9,7 @@ import (
 )
 
 // A group is split if no majority of its voters has one state. Each new leader would then give other results, so the leader
-// rejects commands until an operator has chosen a state (design/seals.md#splits).
+// rejects commands until an operator has chosen a state (design/upgrades.md#splits).
 
 // splitLevelMin is the first level whose leaders all know the finding, and whose snapshots cannot make correct replicas differ.
 const splitLevelMin = 3

@@ -44,7 +44,7 @@ func (w *lineageWrites) reserve(now time.Duration) time.Duration {
 }
 
 // lineageKeeper spreads and stores what the Node needs to recognize an old copy of a store, and reports the copies that the
-// Node finds (design/old-copies.md). Nothing waits for it.
+// Node finds (design/consensus.md#old-copies). Nothing waits for it.
 type lineageKeeper struct {
 	basePart
 	seen     uint64           // Node.LineageChanges at the last turn

@@ -7,7 +7,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// UsedIDs has the ids of the other servers that are or were members of the default group (design/node.md#removed-servers).
+// UsedIDs has the ids of the other servers that are or were members of the default group (design/members.md#removed-servers).
 // It is safe for concurrent use.
 type UsedIDs struct {
 	mu      sync.Mutex

@@ -10,7 +10,7 @@ import (
 
 // A follower normally learns of a commit from the next append or heartbeat (design/consensus.md#commit-index). That is
 // too slow if a caller on the follower is waiting for the commit. The follower then asks the leader for a separate notice
-// of each commit that is not reported in an append (design/reads.md#waiting). It asks only while it has uncommitted
+// of each commit that is not reported in an append (design/server.md#waiting). It asks only while it has uncommitted
 // entries, so an idle group sends nothing.
 
 const (

@@ -8,7 +8,7 @@ import (
 )
 
 // While a read index is being confirmed, a new linearizable read needs the next confirmation anyway. So it waits in the inbox,
-// and starts no turn of its own (design/reads.md#reads-that-share-a-round). Waiting never makes a read stale, because its
+// and starts no turn of its own (design/server.md#rounds). Waiting never makes a read stale, because its
 // confirmation only begins later.
 
 // readHold says which linearizable reads wait in the inbox. Each value includes the reads of the previous one.

@@ -13,7 +13,7 @@ import (
 
 // A server that is not the leader and is far behind refuses the reads of clients with ErrBehind, because another server
 // can answer them sooner. A caller in the server's own process cannot switch servers, so its read is refused only if the
-// state machine is stuck (design/reads.md#local-reads). The leader keeps all reads waiting: no other server is known to
+// state machine is stuck (design/server.md#local-reads). The leader keeps all reads waiting: no other server is known to
 // be ahead of it.
 
 var errDiskFullBehind = fmt.Errorf("%w: its disk is full, so it receives no new log entries; free up disk space, "+

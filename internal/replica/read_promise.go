@@ -19,7 +19,7 @@ const (
 	promiseRetryDelay = 10 * time.Second
 )
 
-// storedPromise makes a voter's promise to its leader survive a restart with other settings (design/reads.md#leases). The
+// storedPromise makes a voter's promise to its leader survive a restart with other settings (design/server.md#leases). The
 // record is never shorter than a promise that may still be running.
 type storedPromise struct {
 	basePart

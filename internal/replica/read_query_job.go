@@ -87,7 +87,7 @@ func (j *QueryJob) Step() (done bool) {
 
 var errQueryCancelled = fmt.Errorf("%w: the query was cancelled", wire.ErrNotSent)
 
-// abandoned returns the outcome of a query whose caller has left, or nil (design/reads.md#abandoned-queries).
+// abandoned returns the outcome of a query whose caller has left, or nil (design/server.md#abandoned-queries).
 func (q *Query) abandoned() error {
 	switch {
 	case q.Ctx != nil && q.Ctx.Err() != nil:

@@ -12,7 +12,7 @@ import (
 )
 
 // If the state machine has views, the runtime runs the queries of a job side by side, outside the apply queue
-// (design/reads.md#views).
+// (design/server.md#views).
 
 // ViewJob is a job whose queries have left the apply queue. Its caller guards it with a mutex.
 type ViewJob struct {

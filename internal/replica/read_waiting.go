@@ -11,7 +11,7 @@ import (
 
 // Every query first runs as an ordinary read, so that queries that never wait have no extra cost. If the answer is "not
 // yet", it is resubmitted as a waiting query, which needs a state no older than the one it first read
-// (design/reads.md#waiting).
+// (design/server.md#waiting).
 
 // WaiterCounts describes the queries that wait on a replica (see statemachine.NotYet).
 type WaiterCounts struct {

@@ -13,7 +13,7 @@ import (
 )
 
 // answerHold keeps a leader from giving an answer that a seal would undo. It withholds each answer until enough members have
-// reported the same outcome, or a seal covers it (design/seals.md#answers).
+// reported the same outcome, or a seal covers it (design/upgrades.md#answers).
 type answerHold struct {
 	basePart
 	peers   []outcomePeer

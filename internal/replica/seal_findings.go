@@ -16,7 +16,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// sealFindings stops the replica or puts it in doubt, and says why (design/seals.md#doubt). The quarantine refuses the requests.
+// sealFindings stops the replica or puts it in doubt, and says why (design/upgrades.md#doubt). The quarantine refuses the requests.
 type sealFindings struct {
 	basePart
 	record  sealRecord
@@ -272,7 +272,7 @@ func (f *sealFindings) noteEqual(p *apply.PassedSeal, isReplayed bool) {
 	if compare.AttributesDiffer(own.Attributes, right.Attributes) {
 		r.checks.reportProblem("replayed attributes", fmt.Errorf("this server differs from its previous run: %s; %s", attributesAdvice, dismissAdvice))
 	}
-	// Another build may compute other second hashes for a correct state (design/hidden-data.md#where-it-is-compared).
+	// Another build may compute other second hashes for a correct state (design/upgrades.md#hidden-data).
 	if typeName := own.Hidden.DifferingType(right.Hidden); own.Build == right.Build && typeName != "" {
 		r.checks.reportProblem("replayed hidden data", fmt.Errorf("after a restart, the same program has other data behind the "+
 			"pointers in %s: its commands depend on something outside the log, or that type's encoding loses data; %s", typeName, dismissAdvice))

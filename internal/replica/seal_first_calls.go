@@ -9,7 +9,7 @@ import (
 )
 
 // firstCalls finds the first calls of each command since the start, whose outcomes a leader compares even if all members have its
-// build. A clock or a random id in a result then fails at once (design/seals.md#answers).
+// build. A clock or a random id in a result then fails at once (design/upgrades.md#answers).
 type firstCalls struct {
 	credit  map[string]int // by name; a command with firstCallsCredit needs no further comparison
 	settled []byte         // the head of the latest command with that credit, which saves most lookups

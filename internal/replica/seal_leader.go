@@ -11,7 +11,7 @@ import (
 )
 
 // sealing is the part of a checkLeader that puts checks and their seals into the log. It has one open check at a time, because a
-// seal must follow its own check (design/seals.md#rules).
+// seal must follow its own check (design/upgrades.md#rules).
 type sealing struct {
 	next     *checkRound   // waits for the entry of its check
 	last     *checkRound   // the last check in the log, until its seal is there too

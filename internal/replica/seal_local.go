@@ -12,7 +12,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// localSeals takes the place of the log's seals below level 4 (design/seals.md#below-level-4).
+// localSeals takes the place of the log's seals below level 4 (design/upgrades.md#below-level-4).
 type localSeals struct {
 	r       *Replica
 	stored  *wire.CheckHash // the last hash that 0.11.0 has stored; nil once it is compared, or if the snapshot covers it

@@ -10,7 +10,7 @@ import (
 )
 
 // outcomeSender tells a leader what this replica makes of each command. It keeps nothing that it has sent, because a seal makes up
-// for a lost notice (design/seals.md#answers).
+// for a lost notice (design/upgrades.md#answers).
 type outcomeSender struct {
 	basePart
 	askers []outcomeAsker

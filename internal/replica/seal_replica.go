@@ -10,7 +10,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// seals is a replica's side of the seals (design/seals.md). It has the state hashed at the checks in the log, and lets others wait
+// seals is a replica's side of the seals (design/upgrades.md#seals). It has the state hashed at the checks in the log, and lets others wait
 // for a seal. The Applier compares the hashes, and sealFindings acts on a difference.
 type seals struct {
 	basePart

@@ -11,7 +11,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// A statemachine.DurableSyncer gets snapshots only on demand (design/snapshots.md#on-demand). The log's snapshot pointer
+// A statemachine.DurableSyncer gets snapshots only on demand (design/storage.md#on-demand). The log's snapshot pointer
 // normally names a sync point instead of a file: an index up to which the state machine has synced its own storage.
 // Making one takes four steps: sync the machine, wait until the covered entries are saved, save the pointer, and compact.
 // A snapshot replaces the sync point for as long as it is needed. The last snapshot file is removed only at the next sync

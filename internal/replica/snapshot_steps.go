@@ -406,7 +406,7 @@ func (s *snapshotter) finishSnapshot(now time.Duration, meta raft.SnapshotMeta, 
 }
 
 // A routine snapshot is triggered only by the growth of the log. Nobody waits for it, so the members take theirs at
-// different times (design/snapshots.md#pacing).
+// different times (design/storage.md#pacing).
 const (
 	// Members stagger their snapshots only if writing one takes at least staggeredTimeMin.
 	staggeredTimeMin = 20 * time.Millisecond

@@ -12,7 +12,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// A member installs a stream in five steps (design/snapshots.md#streams):
+// A member installs a stream in five steps (design/storage.md#streams):
 //
 //  1. A FetchJob fills a statestream.Receiver, from which a StreamRestoreJob restores. The last byte is held back.
 //  2. The trailer matches, and the Node agrees. From now on it accepts no entry.

@@ -28,7 +28,7 @@ const (
 
 var errStreamWithdrawn = errors.New("the leader has withdrawn the stream")
 
-// outgoingStreams sends a leader's state to members without a snapshot file (design/snapshots.md#streams). Each stream
+// outgoingStreams sends a leader's state to members without a snapshot file (design/storage.md#streams). Each stream
 // has its own snapshot of the state machine, so the snapshotter continues with sync points and backups.
 type outgoingStreams struct {
 	basePart

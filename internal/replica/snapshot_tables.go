@@ -8,7 +8,7 @@ import (
 )
 
 // A snapshot copies every row of a state's tables, however few have changed, and a state hash reads none of them. This file
-// estimates what the rows cost, for the schedule of snapshots and for Close (design/snapshots.md#tables).
+// estimates what the rows cost, for the schedule of snapshots and for Close (design/storage.md#triggers).
 const (
 	// defaultSnapshotReplayTime is the default of GroupOptions.SnapshotReplayTime.
 	defaultSnapshotReplayTime = time.Second

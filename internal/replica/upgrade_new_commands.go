@@ -12,7 +12,7 @@ import (
 )
 
 // newCommands holds the commands that the state machine has rejected only because their names are not active yet, while the
-// activation needs nothing but time (design/upgrades.md#new-commands). They are not admitted, so neither the upgrade entry
+// activation needs nothing but time (design/upgrades.md#admission). They are not admitted, so neither the upgrade entry
 // nor other proposals wait for them. They still count as uncommitted.
 type newCommands []newCommand
 

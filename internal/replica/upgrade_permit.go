@@ -11,7 +11,7 @@ import (
 )
 
 // After an activation, the previous program can no longer run. So the leader activates nothing while a member has an obstacle
-// (design/seals.md#permits).
+// (design/upgrades.md#permits).
 
 // mayEndWayBack reports whether no member blocks an activation. If one is due, it pursues what the members lack.
 func (u *upgrades) mayEndWayBack(now time.Duration, isDue bool, programs []memberProgram) bool {

@@ -15,7 +15,7 @@ import (
 )
 
 // An activation and a rise end the way back to the previous program. Each replica therefore judges whether it may still need
-// that program, and tells its leader (design/seals.md#permits).
+// that program, and tells its leader (design/upgrades.md#permits).
 
 // obstacle is the reason why a replica is not ready for that.
 type obstacle uint8

@@ -6,7 +6,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// This file has what the search demands of each world. Each exception is one of the limits in design/seals.md.
+// This file has what the search demands of each world. Each exception is one of the limits in design/upgrades.md#seals.
 
 // checkProcess checks a process that has executed the whole log. Reads, answers and reports all rely on this.
 func (s *search) checkProcess(h *history, p *process) {

@@ -1,4 +1,4 @@
-// Package seal decides which state of a group is right (design/seals.md). Facts and reports go in, and permits come out. It does
+// Package seal decides which state of a group is right (design/upgrades.md#seals). Facts and reports go in, and permits come out. It does
 // no I/O, and reads no clock.
 //
 // The log names one trusted build. What that build computes from a right state is right, and so is a state that equals a seal.

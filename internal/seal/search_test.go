@@ -12,7 +12,7 @@ import (
 	"github.com/oarlock/oarlock/internal/slowtest"
 )
 
-// The search visits every world of a small group (design/seals.md). A world is a log that ends with an open check, and the
+// The search visits every world of a small group (design/upgrades.md#seals). A world is a log that ends with an open check, and the
 // servers' disks. Three arguments keep the worlds few:
 //
 //   - A world has no processes. A server may restart with any build at any time, so each step tries every process that its disk allows.

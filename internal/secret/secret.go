@@ -1,5 +1,5 @@
 // Package secret derives mutual TLS 1.3 from one random line of text. Each side presents a certificate that it has signed
-// itself, and the other side compares the key with the one that it expects (design/secret.md).
+// itself, and the other side compares the key with the one that it expects (design/clients.md#the-secret).
 package secret
 
 import (

@@ -32,7 +32,7 @@ func tokenOf(t *testing.T, s *Secret, name string) string {
 	return token
 }
 
-// Another implementation of design/secret.md has computed these lines. Every release must accept them.
+// Another implementation of design/clients.md#the-secret has computed these lines. Every release must accept them.
 func TestFormatsAndDerivedKeysNeverChange(t *testing.T) {
 	s := parse(t, "oarlock-secret-AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh-CGY9l")
 	require.Equal(t, []string{"bbbce447625a9dc0"}, s.IDs())

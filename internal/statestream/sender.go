@@ -1,5 +1,5 @@
 // Package statestream carries a snapshot from one server's state machine into another's, without a file
-// (design/snapshots.md#streams). A stream is the snapshot's bytes, followed by a trailer with their number (8 bytes) and
+// (design/storage.md#streams). A stream is the snapshot's bytes, followed by a trailer with their number (8 bytes) and
 // CRC32C (4 bytes), big-endian.
 package statestream
 

@@ -176,7 +176,7 @@ func (s *State) executeAtomically(function func() error) (err error) {
 }
 
 // survive is like UseTables, but returns ErrPanicked for a runtime error in the application's code
-// (design/transactions.md#panics).
+// (design/tables.md#panics).
 func (s *State) survive(function func() error) (err error) {
 	if s.undoesOnlyErrors() {
 		return s.UseTables(true, function)

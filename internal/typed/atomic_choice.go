@@ -7,7 +7,7 @@ import (
 	"slices"
 )
 
-// This file decides whether a command that fails changes nothing (design/transactions.md#the-switch).
+// This file decides whether a command that fails changes nothing (design/tables.md#the-switch).
 //
 // The items look like a field of the state, because releases without atomic commands stop at an unknown field, but ignore a
 // new kind of item. Its name is not an identifier, so no program can have or drop such a field.

@@ -4,7 +4,7 @@ import "reflect"
 
 // The order of a map's entries is unrelated to where their strings are in memory, so a walk of a large map would wait for
 // each string in turn. Touching the strings of many entries in a tight loop lets the processor fetch them at once
-// (design/upgrades.md#large-states).
+// (design/upgrades.md#models).
 const (
 	batchEntries       = 128
 	batchedEntriesMin  = 8 * batchEntries // A smaller map would not repay the allocation of a batch.

@@ -12,7 +12,7 @@ import (
 )
 
 // This file shows commands every row as a fill will leave it, and keeps the fill from the rows that they write
-// (design/tables.md#commands-during-a-fill).
+// (design/tables.md#fills).
 
 // writtenKeys indexes Fill.written. It holds keys in base64, as that text does.
 type writtenKeys struct {

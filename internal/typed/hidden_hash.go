@@ -7,7 +7,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// A hiddenHash is the second hash of a value, or a sum of those (design/hidden-data.md#the-hash).
+// A hiddenHash is the second hash of a value, or a sum of those (design/upgrades.md#hidden-data).
 type hiddenHash struct{ fields, encoding uint64 }
 
 func (h *hiddenHash) add(other hiddenHash) {

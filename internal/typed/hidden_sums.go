@@ -2,7 +2,7 @@ package typed
 
 import "reflect"
 
-// hiddenSums adds up the second hashes of values by their type (design/hidden-data.md#the-hash).
+// hiddenSums adds up the second hashes of values by their type (design/upgrades.md#hidden-data).
 type hiddenSums struct {
 	hasher hiddenHasher
 	byType map[reflect.Type]hiddenHash

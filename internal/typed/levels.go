@@ -12,11 +12,11 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// This file takes a state from one level of rules to another (design/levels.md#go). What the levels differ in is in
+// This file takes a state from one level of rules to another (design/upgrades.md#levels). What the levels differ in is in
 // lower_levels.go.
 
 // LevelMax is the last level that has changed how a model treats its state. A state that follows entries rises no further, so
-// that older releases can read its snapshots (design/levels.md#level-4).
+// that older releases can read its snapshots (design/upgrades.md#wrapped-layers).
 const LevelMax = 3
 
 // Level returns the level of the rules that the state follows.

@@ -14,7 +14,7 @@ import (
 )
 
 // Whether wire bytes are accepted, and the text of the error, must depend only on them and on the active schema
-// (design/messages.md#calls). docs/dev/internal-formats.md lists the rules, which can never change.
+// (design/tables.md#messages-in-calls). docs/dev/internal-formats.md lists the rules, which can never change.
 
 var (
 	errNotWireBytes = errors.New("a message must be a MessagePack bin with its wire bytes")

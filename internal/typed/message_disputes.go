@@ -13,7 +13,7 @@ import (
 )
 
 // A name or a number is disputed if the active schema and the program of some member disagree about it. The leader rejects a
-// command that depends on one, because replicas could execute it differently (design/messages.md#disputes).
+// command that depends on one, because replicas could execute it differently (design/tables.md#names).
 
 const (
 	maskName        = "google.protobuf.FieldMask"

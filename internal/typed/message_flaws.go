@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// A flaw is a part of a message that a row would lose, or that is not protobuf (design/messages.md#rows).
+// A flaw is a part of a message that a row would lose, or that is not protobuf (design/tables.md#pointers-and-messages).
 // Repairing an invalid string instead would change data in silence, and could merge the keys of a map.
 type flaw struct {
 	refusal string // it is replicated, so it has only paths and numbers

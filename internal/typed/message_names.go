@@ -14,7 +14,7 @@ import (
 )
 
 // A name item gives the number of a message's field, or of an enum's value, by its name: "name:state.Users[].email 2". This
-// file lists those items, and compares a program with the active ones (design/messages.md#names).
+// file lists those items, and compares a program with the active ones (design/tables.md#names).
 
 // itemOverhead is the most that a record of rules adds to one item, and rulesOverhead what it has beside them.
 const (

@@ -14,7 +14,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
-// A protobuf message is a struct whose fields are named by their numbers (design/messages.md#how-it-works). This file builds
+// A protobuf message is a struct whose fields are named by their numbers (design/tables.md#pointers-and-messages). This file builds
 // its nodes. message_rows.go stores it in a row, and message_encode.go and message_decode.go carry it in a call.
 
 // messageKind is the kind of a node for a message.

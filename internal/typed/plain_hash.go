@@ -3,7 +3,7 @@ package typed
 import "slices"
 
 // The plain hash is the state hash without the values that encode themselves. A correct release can change the hash of such a
-// value, so only the plain hash proves that two builds differ (design/seals.md#doubt).
+// value, so only the plain hash proves that two builds differ (design/upgrades.md#doubt).
 
 // ownHashes has the results of the last Hash.
 type ownHashes struct{ state, plain uint64 }

@@ -8,7 +8,7 @@ import (
 )
 
 // In a call, a pointer is encoded as its value. If that were nil, the receiver would get a nil pointer
-// (design/messages.md#pointers-in-calls).
+// (design/tables.md#messages-in-calls).
 
 var errPointerToNil = errors.New("a pointer leads to a value that is encoded as nil, so the pointer itself would arrive as nil; " +
 	"use a struct with a bool that says whether the value is present")

@@ -10,7 +10,7 @@ import (
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
-// FollowRows is StoredRows for a request that follows (design/watches.md#the-command). It begins to record a table that has no
+// FollowRows is StoredRows for a request that follows (design/tables.md#watches). It begins to record a table that has no
 // declared watch.
 func (s *State) FollowRows(r wire.RowsRequest) (wire.ClientRows, error) {
 	page, t := s.StoredRows(wire.RowsRequest{Table: r.Table}), s.activeTable(r.Table)

@@ -11,7 +11,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// This file keeps the histories of a state's tables (design/watches.md#the-history).
+// This file keeps the histories of a state's tables (design/tables.md#watches).
 
 // tableHistory is the part of a table that serves watches.
 type tableHistory struct {

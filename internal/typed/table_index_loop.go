@@ -8,7 +8,7 @@ import (
 	"github.com/oarlock/oarlock/internal/rows"
 )
 
-// An indexLoop keeps a loop over an index current while its body writes to the table (design/transactions.md#loops-that-write).
+// An indexLoop keeps a loop over an index current while its body writes to the table (design/tables.md#loops-that-write).
 // It derives the entries of changed rows itself, so its result does not depend on whether the program declares the index.
 type indexLoop struct {
 	table   *table

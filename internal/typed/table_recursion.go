@@ -9,7 +9,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// This file has what a row needs only if its type contains itself (design/tables.md#recursive-rows).
+// This file has what a row needs only if its type contains itself (docs/dev/internal-formats.md#recursive-rows).
 
 // recursionMark precedes the path of an enclosing type in a description.
 const recursionMark = "^"

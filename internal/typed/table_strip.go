@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// This file removes dropped fields from the rows of a snapshot (design/tables.md#dropped-fields).
+// This file removes dropped fields from the rows of a snapshot (design/tables.md#rows).
 
 // rowToStrip returns the node of the table's rows, or nil if a snapshot takes them as they are. dropping has the paths of the
 // active fields that the program drops.

@@ -9,7 +9,7 @@ import (
 	"github.com/vmihailenco/msgpack/v5/msgpcode"
 )
 
-// From level 3, a snapshot keeps the zone of a time outside tables (design/levels.md#time-zones).
+// From level 3, a snapshot keeps the zone of a time outside tables (docs/dev/internal-formats.md#level-3-in-the-snapshots-of-layers).
 
 const (
 	zonedTimeExtension = 2

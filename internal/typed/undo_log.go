@@ -2,7 +2,7 @@ package typed
 
 import "slices"
 
-// An undoLog has what an atomic function has replaced in tables and timers (design/transactions.md#the-undo). Indexes need
+// An undoLog has what an atomic function has replaced in tables and timers (design/tables.md#the-undo). Indexes need
 // no records, because they follow the rows.
 type undoLog struct {
 	recording bool

@@ -11,7 +11,7 @@ import (
 )
 
 // A query on a view gets a State of its own, a *reader*, whose tables have frozen trees. So tables need no second
-// implementation, and share no buffers between goroutines (design/reads.md#views).
+// implementation, and share no buffers between goroutines (design/server.md#views).
 
 // HasViews reports whether a shallow copy of the state's struct is enough for a View.
 func (s *State) HasViews() bool {

@@ -1,4 +1,4 @@
-// Package watch keeps the recent changes of tables, and reads them from a position (design/watches.md). It knows keys and
+// Package watch keeps the recent changes of tables, and reads them from a position (design/tables.md#watches). It knows keys and
 // rows only as bytes.
 package watch
 

@@ -9,7 +9,7 @@ type RowsRequest struct {
 	From  []byte `msgpack:"from"`
 	To    []byte `msgpack:"to"`
 	Limit uint64 `msgpack:"limit"`
-	// Follows asks for the rows and changes after Position, which is empty at first (design/watches.md#the-command).
+	// Follows asks for the rows and changes after Position, which is empty at first (design/tables.md#watches).
 	Follows  bool   `msgpack:"follows,omitempty"`
 	Position string `msgpack:"position,omitempty"`
 }

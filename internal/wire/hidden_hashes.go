@@ -6,7 +6,7 @@ import (
 )
 
 // HiddenHashes has the second hash of each Go type that keeps data where the state hash does not look
-// (design/hidden-data.md). Its two parts cover the decoded fields and their encoding. Only one build computes them alike.
+// (design/upgrades.md#hidden-data). Its two parts cover the decoded fields and their encoding. Only one build computes them alike.
 type HiddenHashes map[string][2]uint64
 
 // DifferingType returns the first type that both sides have, with different data, or "". In a correct program, either

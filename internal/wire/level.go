@@ -8,7 +8,7 @@ const LevelMax = 4
 // LevelWithoutRise is the highest level that an old, unused default group takes without waiting for the server's other groups.
 const LevelWithoutRise = 2
 
-// LevelReload is the level at whose rise a layer reloads its fields (design/levels.md).
+// LevelReload is the level at whose rise a layer reloads its fields (design/upgrades.md#levels).
 const LevelReload = 3
 
 // LevelUnknown applies where nothing shows the level in a server. Logs depend on it, so it never follows LevelMax.

@@ -20,7 +20,7 @@ type CheckHash struct {
 	Hidden HiddenHashes      `msgpack:"hidden,omitempty"`
 }
 
-// A Seal records the right state at the check that precedes it in the log (design/seals.md). The build of its hash is trusted
+// A Seal records the right state at the check that precedes it in the log (design/upgrades.md#seals). The build of its hash is trusted
 // for the entries after the seal.
 type Seal struct {
 	Hash CheckHash `msgpack:"hash"`

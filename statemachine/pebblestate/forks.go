@@ -8,7 +8,7 @@ import (
 )
 
 // forks gives each query the gaps of exactly the state that it reads, without making it wait for a commit
-// (design/gaps.md#queries).
+// (design/storage.md#gaps).
 type forks struct {
 	forksMu   sync.Mutex
 	committed *gapSet

@@ -8,7 +8,7 @@ import (
 
 // Pebble keeps every old value of a key, and a tombstone for each deletion, until a flush or a compaction. A read steps over
 // all of them, so a queue would pay for all earlier jobs, and a lock for all earlier owners. Reads therefore skip gaps
-// (design/gaps.md). A gap is a range that is empty, except for keys whose values are kept in memory.
+// (design/storage.md#gaps). A gap is a range that is empty, except for keys whose values are kept in memory.
 // Gaps are only a cache, and never change what a read returns.
 
 // gapOverheadBytes is the memory of a gap, a kept value or a recent key, without the bytes of its strings.

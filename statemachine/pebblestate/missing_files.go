@@ -18,7 +18,7 @@ import (
 )
 
 // Pebble replays the write-ahead logs that it finds, on top of the tables that its manifest lists, and notices no gap
-// between them. So the batches are numbered (design/snapshots.md#deleted-files). Each adds the key of its own number, and
+// between them. So the batches are numbered (design/storage.md#deleted-files). Each adds the key of its own number, and
 // deletes that of the batch before it. The key of number 0 stays. A lost batch thus leaves a key too many, or takes the
 // key of number 0 with it.
 

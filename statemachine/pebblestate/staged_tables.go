@@ -20,7 +20,7 @@ const (
 	stagedNameFormat = "temporary.%06d" + stagedSuffix
 )
 
-// stagedTables writes sorted keys into tables, and then adds those to the database (design/snapshots.md#pebble). Each
+// stagedTables writes sorted keys into tables, and then adds those to the database (design/storage.md#pebble). Each
 // byte reaches the disk once. In a batch, it would pass through the write-ahead log, a flush and compactions.
 type stagedTables struct {
 	db     *database

@@ -136,7 +136,7 @@ func panickingLedger() *oarlock.Model[*ledger[stamp], booking, booked] {
 	}).Atomic()
 }
 
-// Nothing tells a new panic in the tail from an old one (design/seals.md#limits).
+// Nothing tells a new panic in the tail from an old one (design/upgrades.md#limits).
 func TestOnlyAPanicAtASealedCommandBlocksTheActivation(t *testing.T) {
 	first := ledgerRelease{"atomic", oarlock.NewModel(newLedger[stamp](), bookFirst).Atomic().New}
 	next := ledgerRelease{"a panic", panickingLedger().Version(2, nil, nil).New}

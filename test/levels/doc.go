@@ -1,2 +1,2 @@
-// Package levels tests how plain and wrapped Go models rise to level 3 (design/levels.md).
+// Package levels tests how plain and wrapped Go models rise to level 3 (design/upgrades.md#levels).
 package levels

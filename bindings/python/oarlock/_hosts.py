@@ -1,4 +1,4 @@
-"""Finds the level on a thread to which a state machine has handed a call (design/levels.md#other-threads)."""
+"""Finds the level on a thread to which a state machine has handed a call (design/upgrades.md#code-without-a-level)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What each level of rules does differently from today's (design/levels.md#python).
+"""What each level of rules does differently from today's (design/upgrades.md#levels).
 
 A released level never changes, because old logs replay under it. To change a result, a hash or a snapshot, add a rule
 here that is true only below the new level, and keep the old code behind it.
@@ -7,7 +7,7 @@ here that is true only below the new level, and keep the old code behind it.
 from __future__ import annotations
 
 LEVEL_MAX = 4  # The highest level that this package implements.
-LEVEL_LAST_CHANGE = 3  # The last level that has changed how a class treats its state (design/levels.md#level-4).
+LEVEL_LAST_CHANGE = 3  # The last level that has changed how a class treats its state (design/upgrades.md#wrapped-layers).
 LEVEL_RELOAD = 3  # A state is reloaded when it rises to this level. A wrapped class goes there straight from level 1.
 LEVEL_RESULT_NAMES = 4  # From this level, the results of commands have drop marks. Only a server announces it.
 LEVEL_TABLE_ADVICE = 4  # From this level, some errors of tables name their cure in commands too. Only a server announces it.

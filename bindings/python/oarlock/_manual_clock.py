@@ -1,4 +1,4 @@
-"""Fires the timers of an object without a server (design/python-timers.md#the-interface)."""
+"""Fires the timers of an object without a server (design/python.md#timers)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The rows of a table outside a replica, which are ordinary objects (design/python-tables.md)."""
+"""The rows of a table outside a replica, which are ordinary objects (design/python.md#tables)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The arguments of a loop over a table, and the order of its rows (design/python-transactions.md#indexes)."""
+"""The arguments of a loop over a table, and the order of its rows (design/python.md#indexes)."""
 
 from __future__ import annotations
 

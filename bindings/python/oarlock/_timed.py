@@ -1,4 +1,4 @@
-"""The timers of a Replica (design/python-timers.md#firing)."""
+"""The timers of a Replica (design/python.md#timers)."""
 
 from __future__ import annotations
 

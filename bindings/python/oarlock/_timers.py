@@ -1,4 +1,4 @@
-"""The timers that applications see (design/python-timers.md)."""
+"""The timers that applications see (design/python.md#timers)."""
 
 from __future__ import annotations
 

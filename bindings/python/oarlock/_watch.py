@@ -1,4 +1,4 @@
-"""Watches, as callers see them (design/watches.md)."""
+"""Watches, as callers see them (design/tables.md#watches)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The level of a Replica inside an application's own state machine (design/levels.md#wrapped-classes)."""
+"""The level of a Replica inside an application's own state machine (design/upgrades.md#wrapped-layers)."""
 
 from __future__ import annotations
 

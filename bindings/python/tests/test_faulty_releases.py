@@ -1,4 +1,4 @@
-"""A class that is known to have a wrong state serves nothing, and a correct release notices nothing (design/seals.md)."""
+"""A class that is known to have a wrong state serves nothing, and a correct release notices nothing (design/upgrades.md#seals)."""
 
 from __future__ import annotations
 

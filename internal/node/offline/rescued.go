@@ -8,7 +8,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// A rescued snapshot has the state that a state machine had in its own storage (design/snapshots.md#rescue). No log points
+// A rescued snapshot has the state that a state machine had in its own storage (design/storage.md#rescue). No log points
 // to it, and that storage may belong to another log.
 
 // rescued returns the rescued snapshots, newest first.

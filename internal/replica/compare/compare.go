@@ -125,7 +125,7 @@ func AllAgree(check *wire.CheckRequest, m raft.Membership, asSealed bool) (agree
 	return isComplete && !differ, isComplete || differ
 }
 
-// JudgeSplit reports whether a check proves that no majority of the voters has one state (design/seals.md#splits), and whether it
+// JudgeSplit reports whether a check proves that no majority of the voters has one state (design/upgrades.md#splits), and whether it
 // decides that at all.
 func JudgeSplit(reports []wire.CheckReport, m raft.Membership) (isSplit, isDecided bool) {
 	for i := range reports {

@@ -6,7 +6,7 @@ import (
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
-// compareHidden compares the second hashes of two replicas (design/hidden-data.md#where-it-is-compared).
+// compareHidden compares the second hashes of two replicas (design/upgrades.md#hidden-data).
 func compareHidden(p *wire.CheckPair, check *wire.CheckRequest, a, b *wire.CheckReport) {
 	switch {
 	case check.ID.Compare(p.StateCheck) < 0: // a delayed report must not undo a later check

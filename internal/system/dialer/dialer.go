@@ -1,5 +1,5 @@
 // Package dialer opens TCP connections while name servers are slow or down. Every default dial function uses it
-// (design/node.md#lookups).
+// (design/members.md#addresses).
 package dialer
 
 import (

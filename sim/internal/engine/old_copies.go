@@ -9,7 +9,7 @@ import (
 )
 
 // Half of the runs with restored volumes end with a third cluster, whose stores are put back to old copies at random
-// (design/old-copies.md). No write may be lost there, so rule 150 applies to every read, and no replica may stop.
+// (design/consensus.md#old-copies). No write may be lost there, so rule 150 applies to every read, and no replica may stop.
 var (
 	checkNoFalseCopy = &check{155, "only a store that has lost durable writes is taken for an old copy", nil}
 	checkHistoryKept = &check{156, "a history that its servers have had time to record is never overwritten", nil}

@@ -140,7 +140,7 @@ func (h *host) mayLackState() bool { return h.lostState || h.losesWrites }
 
 // mayDelayNextSnapshot reports whether the server has begun a snapshot on demand, and leads a member that still needs one.
 // If a fault has spoilt the write or stalled the download, the next attempt comes only after a minute
-// (design/snapshots.md#on-demand).
+// (design/storage.md#on-demand).
 func (h *host) mayDelayNextSnapshot() bool {
 	waits := func(p raft.ProgressStatus) bool { return p.State == raft.ProgressSnapshot }
 	return h.up && slices.ContainsFunc(h.replicas, func(r *replica) bool {

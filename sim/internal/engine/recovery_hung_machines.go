@@ -131,7 +131,7 @@ func (w *world) checkEntryHungEverywhere(leader *replica, others []*host) {
 	}
 }
 
-// withheldTimeouts is how long a leader that is not sure waits for outcomes, and then for a seal (design/seals.md#permits).
+// withheldTimeouts is how long a leader that is not sure waits for outcomes, and then for a seal (design/upgrades.md#permits).
 const withheldTimeouts = 2 + 5
 
 // checkHungFollowers makes the state machines of all followers hang, and then crashes the leader. One follower must

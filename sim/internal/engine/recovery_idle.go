@@ -87,7 +87,7 @@ func (w *world) waitForProbes(calls []*op) {
 	if w.isFetchingSnapshot() {
 		within += chunkTimeout
 	}
-	if w.withholdsAnswers() { // A new build waits once for a silent member (design/seals.md#answers).
+	if w.withholdsAnswers() { // A new build waits once for a silent member (design/upgrades.md#answers).
 		within += core.ReadTimeoutFactor * w.plan.longestTimeout()
 	}
 	w.waitForSince(began, within, checkAvailability, missing)

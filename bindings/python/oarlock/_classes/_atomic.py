@@ -1,4 +1,4 @@
-"""Decides whether the commands of a class are atomic (design/python-transactions.md#which-classes-are-atomic)."""
+"""Decides whether the commands of a class are atomic (design/python.md#atomic-commands)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The commands that a program has, but whose names are not active yet (design/upgrades.md#new-commands)."""
+"""The commands that a program has, but whose names are not active yet (design/upgrades.md#admission)."""
 
 from __future__ import annotations
 

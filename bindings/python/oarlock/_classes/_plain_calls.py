@@ -1,4 +1,4 @@
-"""Runs the methods of an atomic object without a server as a replica does (design/python-transactions.md#plain-objects)."""
+"""Runs the methods of an atomic object without a server as a replica does (design/python.md#objects-without-a-server)."""
 
 from __future__ import annotations
 

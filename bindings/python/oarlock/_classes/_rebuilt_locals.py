@@ -1,4 +1,4 @@
-"""Finds the local attributes that ``after_restore`` does not rebuild for certain (design/python-transactions.md#local-attributes).
+"""Finds the local attributes that ``after_restore`` does not rebuild for certain (design/python.md#local-attributes).
 
 The undo of an atomic command depends on it, and so do results. It runs no code of the application.
 """

@@ -1,4 +1,4 @@
-"""Keeps what no snapshot holds, when a state is reloaded for level 3 (design/levels.md#the-reload-of-a-class)."""
+"""Keeps what no snapshot holds, when a state is reloaded for level 3 (design/upgrades.md#the-reload-at-level-3)."""
 
 from __future__ import annotations
 

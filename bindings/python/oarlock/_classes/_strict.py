@@ -1,4 +1,4 @@
-"""Tells servers how a class runs in a group that began empty, where every class is strict (design/python.md#strict-groups)."""
+"""Tells servers how a class runs in a group that began empty, and so is strict (design/python.md#attributes-that-are-not-fields)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Finds the method for each field with timers (design/python-timers.md#the-interface)."""
+"""Finds the method for each field with timers (design/python.md#timers)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Turns the method of a watch into an ordinary query (design/watches.md#python)."""
+"""Turns the method of a watch into an ordinary query (design/tables.md#watches)."""
 
 from __future__ import annotations
 

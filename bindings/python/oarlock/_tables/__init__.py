@@ -1,1 +1,1 @@
-"""The tables of a replica, above ``_values`` and below ``_classes`` (design/python-tables.md)."""
+"""The tables of a replica, above ``_values`` and below ``_classes`` (design/python.md#tables)."""

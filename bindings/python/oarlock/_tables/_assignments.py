@@ -1,5 +1,5 @@
 """Notices the assignments to the objects of one class, while a command holds many of them
-(design/python-transactions.md#a-commands-own-changes)."""
+(design/python.md#a-commands-own-changes)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a program declares of its tables, and how that relates to a group's schema (design/python-tables.md#schemas-and-columns)."""
+"""What a program declares of its tables, and how that relates to a group's schema (design/python.md#columns)."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Prepares the values that are derived from a state for ``after_restore``, after a command was undone.
 
 A restore runs those methods on new objects, so a correct method may fill what the constructor has left empty. An undo runs
-them on the objects that the command has used (design/python-transactions.md#local-attributes).
+them on the objects that the command has used (design/python.md#local-attributes).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Empties the local attributes that only their values show to be derived (design/python-transactions.md#local-attributes)."""
+"""Empties the local attributes that only their values show to be derived (design/python.md#local-attributes)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Finds a row whose object is also kept elsewhere, where it becomes a copy (design/python-tables.md#held-rows)."""
+"""Finds a row whose object is also kept elsewhere, where it becomes a copy (design/python.md#held-rows)."""
 
 from __future__ import annotations
 

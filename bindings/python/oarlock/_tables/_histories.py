@@ -1,4 +1,4 @@
-"""Decides which tables of one replica have a history (design/watches.md#python)."""
+"""Decides which tables of one replica have a history (design/tables.md#watches)."""
 
 from __future__ import annotations
 

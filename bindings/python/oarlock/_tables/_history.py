@@ -1,4 +1,4 @@
-"""The recent changes of one table, and what follows a position in them (design/watches.md).
+"""The recent changes of one table, and what follows a position in them (design/tables.md#watches).
 
 This is the counterpart of Go's package internal/watch. All keys and records here are ``escaped``.
 """

@@ -1,4 +1,4 @@
-"""The entries of one index (design/python-transactions.md#indexes).
+"""The entries of one index (design/python.md#indexes).
 
 An entry is the indexed values, the row's key, and the length of that key. As in Rows, ``stored`` is an escaped key.
 """

@@ -1,4 +1,4 @@
-"""The bytes of indexed values, which sort as the values do (design/python-transactions.md#indexes).
+"""The bytes of indexed values, which sort as the values do (design/python.md#indexes).
 
 An index refuses no row, so these functions accept all that a column of their type can hold. None comes last.
 """

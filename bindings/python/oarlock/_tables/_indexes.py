@@ -1,4 +1,4 @@
-"""The indexes of one table, which each replica derives from its rows (design/python-transactions.md#indexes).
+"""The indexes of one table, which each replica derives from its rows (design/python.md#indexes).
 
 As in Rows, ``stored`` is an escaped key.
 """

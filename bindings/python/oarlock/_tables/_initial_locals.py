@@ -1,5 +1,5 @@
 """Finds the local attributes that the constructor of the outermost object leaves empty for ``after_restore``
-(design/python-transactions.md#local-attributes)."""
+(design/python.md#local-attributes)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The bytes of keys. They sort as the keys do, and none is the beginning of another (design/python-tables.md#formats)."""
+"""The bytes of keys, which sort as the keys do. None begins another (docs/dev/internal-formats.md#tables-of-a-python-class)."""
 
 from __future__ import annotations
 

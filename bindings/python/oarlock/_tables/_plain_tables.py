@@ -1,4 +1,4 @@
-"""The tables of an atomic object without a server (design/python-transactions.md#plain-objects)."""
+"""The tables of an atomic object without a server (design/python.md#objects-without-a-server)."""
 
 from __future__ import annotations
 

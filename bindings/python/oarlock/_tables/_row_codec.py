@@ -1,4 +1,4 @@
-"""The bytes of rows, which depend on the table's shape and not on the program (design/python-tables.md#formats).
+"""The bytes of rows, which depend on the table's shape and not on the program (docs/dev/internal-formats.md#tables-of-a-python-class).
 
 A writer accepts only what its reader returns as an equal value. Errors quote no value, which may have inactive fields.
 """

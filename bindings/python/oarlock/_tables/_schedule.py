@@ -1,4 +1,4 @@
-"""Fires the timers of a state in the order of Go's models (design/python-timers.md#firing)."""
+"""Fires the timers of a state in the order of Go's models (design/python.md#timers)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The framing of a snapshot with tables (design/python-tables.md#formats)."""
+"""The framing of a snapshot with tables (docs/dev/internal-formats.md#tables-of-a-python-class)."""
 
 from __future__ import annotations
 

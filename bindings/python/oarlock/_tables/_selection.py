@@ -1,4 +1,4 @@
-"""Selects the entries of an index as Python's comparison would (design/python-transactions.md#comparisons)."""
+"""Selects the entries of an index as Python's comparison would (design/python.md#indexes)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Lets the readers of a watch that are at one position share an answer (design/watches.md#python)."""
+"""Lets the readers of a watch that are at one position share an answer (design/tables.md#watches)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The Storage of a field with timers in a replica (design/python-timers.md#timers-are-a-table)."""
+"""The Storage of a field with timers in a replica (design/python.md#timers)."""
 
 from __future__ import annotations
 

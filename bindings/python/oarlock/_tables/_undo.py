@@ -1,4 +1,4 @@
-"""Undoes a command's changes outside the tables (design/python-transactions.md#atomic-commands).
+"""Undoes a command's changes outside the tables (design/python.md#atomic-commands).
 
 It works in place, so ``self`` and every object inside it keep their identity.
 """

@@ -1,4 +1,4 @@
-"""Finds the rows whose indexed fields a command may have changed in place (design/python-transactions.md#a-commands-own-changes)."""
+"""Finds the rows whose indexed fields a command may have changed in place (design/python.md#a-commands-own-changes)."""
 
 from __future__ import annotations
 

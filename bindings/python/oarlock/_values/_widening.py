@@ -1,4 +1,4 @@
-"""Finds the type that a position had before it became a union or a Decimal (design/python.md#widened-types)."""
+"""Finds the type that a position had before it became a union or a Decimal (design/python.md#corrected-types)."""
 
 from __future__ import annotations
 

@@ -15,7 +15,7 @@ import (
 	"github.com/oarlock/oarlock/internal/items"
 )
 
-// These describe the snapshot of a Model with tables (design/tables.md#snapshots).
+// These describe the snapshot of a Model with tables (docs/dev/internal-formats.md#snapshots-with-go-tables).
 const (
 	goMark        = "\xc1oarlock.tables"
 	goVersion     = 1
@@ -23,7 +23,7 @@ const (
 	checksumBytes = 4
 )
 
-// goLevelMark and one byte may precede the state of a wrapped Model (design/levels.md#a-wrapped-model).
+// goLevelMark and one byte may precede the state of a wrapped Model (design/upgrades.md#wrapped-layers).
 const goLevelMark = "\xc1oarlock.level"
 
 // withoutGoLevel returns the state without that mark.

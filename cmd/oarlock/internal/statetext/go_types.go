@@ -29,7 +29,7 @@ const (
 // goTextMethod describes a goText.
 const goTextMethod = "text"
 
-// A goType describes the values at one path in a table's rows (design/tables.md#rows).
+// A goType describes the values at one path in a table's rows (docs/dev/internal-formats.md#rows-of-a-go-table).
 type goType struct {
 	kind   goKind
 	elem   *goType

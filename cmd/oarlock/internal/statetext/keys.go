@@ -21,7 +21,8 @@ var (
 	errLongKey  = errors.New("a key is longer than its type allows")
 )
 
-// A keyPart converts one part of a table's keys (design/tables.md#keys, design/python-tables.md#formats).
+// A keyPart converts one part of a table's keys (docs/dev/internal-formats.md#keys-of-a-go-table,
+// docs/dev/internal-formats.md#tables-of-a-python-class).
 type keyPart struct {
 	wanted string // describes the words that encode accepts
 	// read returns the text of the part with which a key begins, and the rest of the key.

@@ -10,7 +10,7 @@ import (
 	"io"
 )
 
-// These describe the snapshot of a replicated class with tables (design/python-tables.md#formats).
+// These describe the snapshot of a replicated class with tables (docs/dev/internal-formats.md#tables-of-a-python-class).
 const (
 	pythonMark    = "\xc1T"
 	pythonVersion = 1

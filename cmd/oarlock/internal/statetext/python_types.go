@@ -14,7 +14,7 @@ import (
 // fieldsSetName is the column in which a pydantic model has a bit for each column that was set explicitly.
 const fieldsSetName = "PydanticFieldsSet__"
 
-// A pythonShape describes the rows of one table (design/python-tables.md#schemas-and-columns).
+// A pythonShape describes the rows of one table (design/python.md#columns).
 type pythonShape struct {
 	kinds   map[string]string         // by path
 	columns map[string][]pythonColumn // by the path of their class, in their stored order

@@ -11,7 +11,7 @@ import (
 
 const (
 	timeExtension      = -1
-	zonedTimeExtension = 2 // only outside the rows of a Model (design/levels.md#time-zones)
+	zonedTimeExtension = 2 // only outside the rows of a Model (docs/dev/internal-formats.md#level-3-in-the-snapshots-of-layers)
 	longTimeBytes      = 12
 )
 

@@ -1,4 +1,4 @@
-"""Finds the local attributes that an undo or a restore would get wrong (design/python-transactions.md#local-attributes)."""
+"""Finds the local attributes that an undo or a restore would get wrong (design/python.md#local-attributes)."""
 
 from __future__ import annotations
 
