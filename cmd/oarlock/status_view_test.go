@@ -15,7 +15,7 @@ import (
 
 // groupStatusTypes has the types that embed wire.GroupDetails, and the number of their other fields.
 var groupStatusTypes = map[reflect.Type]int{
-	reflect.TypeFor[server.GroupStatus](): 26,
+	reflect.TypeFor[server.GroupStatus](): 27,
 	reflect.TypeFor[wire.ClientGroup]():   32,
 	reflect.TypeFor[client.GroupStatus](): 32,
 	reflect.TypeFor[groupView]():          18,
