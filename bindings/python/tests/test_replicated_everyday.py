@@ -288,6 +288,20 @@ def test_a_round_needs_no_test_for_a_key_that_the_set_has_from_the_dict(load: Lo
     assert is_refused(load, ["self.counts[w] += 1"], items) == depends_on_order(load, ["self.counts[w] += 1"], items)
 
 
+@pytest.mark.parametrize(
+    ("before", "differs"),
+    [("found = []; self.names = found", True), ("self.names = found = []", True), ("found = []; self.first = Row(names=found)", True),
+     ("found = []; found.append('x')", False)],
+)  # fmt: skip
+def test_a_round_may_fill_only_a_list_that_nothing_else_holds(load: Load, before: str, differs: bool) -> None:
+    def source(items: str) -> ModuleType:
+        step = f"{before}\n        for w in {items}: found.append(w)"
+        return load(desk(ROWS, "self.names: list[str] = []; self.first = Row()", step, "(vars(self), sorted(found))"))
+
+    is_found = any("the order of the set" in text for text in marked(source("set('ab')").Desk))
+    assert is_found == (outcome(source("'ab'").Desk(), 1) != outcome(source("'ba'").Desk(), 1)) == differs
+
+
 @pytest.mark.seeded
 def test_no_combination_of_rounds_passes_if_it_depends_on_their_order(load: Load) -> None:
     rng = random.Random(SEED)

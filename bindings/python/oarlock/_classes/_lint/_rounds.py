@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import ast
 import dataclasses
+import itertools
 from collections.abc import Iterator, Sequence
 from typing import Any, Optional
 
@@ -167,7 +168,7 @@ class Rounds:
                 _require(not varies)
                 self._written.append(self._part_of_entry(subject, at))
                 return
-            is_list = name == "append" and at.depth == 0 and _is_new_list(subject, at.body)
+            is_list = name == "append" and at.depth == 0 and _is_private_list(subject, self._loop, at.body)
             _require(is_list or (name in ("add", "update") and bool(self._frame.names(subject))))
             self.filled_lists.update([ast.unparse(subject)] if is_list else [])
             self._filled.add(_last_name(subject))
@@ -376,9 +377,15 @@ def _stores(variable: str, body: Body) -> list[ast.AST]:
     return [*names, *(node for node in body.nodes if isinstance(node, ast.arg) and node.arg == variable)]
 
 
-def _is_new_list(node: ast.AST, body: Body) -> bool:
-    values = [getattr(body.parents[target], "value", None) for target in _stores(getattr(node, "id", ""), body)]
-    return len(values) == 1 and isinstance(values[0], ast.List)
+def _is_private_list(node: ast.AST, loop: ast.For, body: Body) -> bool:
+    """Recognizes a variable with a new list that is only filled until the loop ends. Any other use could keep the list."""
+    name = getattr(node, "id", "")
+    statements = [body.parents[target] for target in _stores(name, body)]
+    if len(statements) != 1 or not isinstance(getattr(statements[0], "value", None), ast.List) or len(getattr(statements[0], "targets", ())) > 1:
+        return False
+    earlier = itertools.takewhile(lambda other: other is not loop, body.nodes)
+    uses = (body.parents[use] for use in earlier if isinstance(use, ast.Name) and use.id == name and isinstance(use.ctx, ast.Load))
+    return all(isinstance(use, ast.Attribute) and use.attr in ("append", "extend") for use in uses)
 
 
 def _is_int(node: ast.AST, body: Body) -> bool:
