@@ -183,6 +183,22 @@ def test_the_wrapper_of_a_query_must_not_change_a_field(load: Load) -> None:
     assert "Desk.look changes the field count" in text
 
 
+@pytest.mark.parametrize("writes", [False, True])
+def test_an_option_of_a_decorator_decides_whether_its_wrapper_writes(load: Load, writes: bool) -> None:
+    classes = """
+def guarded(writes):
+    def decorator(function):
+        @functools.wraps(function)
+        def wrapper(self):
+            if writes: self.count += 1
+            return function(self)
+        return wrapper
+    return decorator
+"""
+    members = f"@oarlock.query\n    @guarded({writes=})\n    def look(self): pass"
+    assert ["changes the field count" in text for text in marked(load(desk(classes, members=members)).Desk)] == [True] * writes
+
+
 @pytest.mark.parametrize(
     ("step", "result"),
     [

@@ -41,6 +41,7 @@ class Frame:
 
     def __init__(self, body: Body, arguments: dict[str, Facts], flags: dict[str, bool]) -> None:
         self.body, self.facts = body, dict[ast.AST, Facts]()
+        flags = {**_options_of_decorator(body), **flags}
         self._flags = {name: flag for name, flag in flags.items() if not any(_is_store_of(name, node) for node in body.nodes)}
         # The assignments to each variable so far, each with the code in which it replaces the earlier ones.
         self._assignments: dict[str, list[tuple[Sequence[ast.AST], Facts]]] = {name: [([], facts)] for name, facts in arguments.items()}
@@ -108,6 +109,12 @@ class Frame:
             deciding = isinstance(test.op, ast.Or)
             return deciding if deciding in map(self._truth, test.values) else None
         return self._flags.get(test.id) if isinstance(test, ast.Name) else None
+
+
+def _options_of_decorator(body: Body) -> dict[str, bool]:
+    """Returns the truth of each constant that a wrapper has from its decorator, as with ``@guarded(write=False)``."""
+    outer = {name: body.names.get(name, ...) for name in body.function.__code__.co_freevars if body.wrapped}
+    return {name: bool(value) for name, value in outer.items() if value is None or type(value) is bool}
 
 
 def _branches(statement: ast.AST) -> list[list[ast.stmt]]:
