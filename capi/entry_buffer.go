@@ -22,6 +22,10 @@ type entryBuffer struct {
 // keptBufferBytesMax is the size of the largest buffer that is kept for the next batch.
 const keptBufferBytesMax = 4 << 20
 
+// levelOfEmptyStrings is the level from which an empty command is "". With NULL, one such command would crash every server whose
+// program reads commands as text.
+const levelOfEmptyStrings = 4
+
 const entryBytes = unsafe.Sizeof(C.oar_entry{})
 
 // fill copies the entries into the buffer for a callback, each command with a zero byte after it. The address is valid until
@@ -61,8 +65,8 @@ func (f *entryBuffer) layOut(entries []statemachine.Entry, gap uintptr) (at *C.o
 			index: C.uint64_t(e.Index), term: C.uint64_t(e.Term), time: C.int64_t(e.Time), command_len: C.size_t(len(e.Command)),
 			level: C.uint64_t(e.Level),
 		}
-		// An empty command stays NULL, or a program that tests for that would replay its log differently.
-		if len(e.Command) > 0 {
+		replaysAsNull := e.Level != 0 && e.Level < levelOfEmptyStrings // A program may test for NULL.
+		if len(e.Command) > 0 || gap > 0 && !replaysAsNull {
 			list[i].command = unsafe.Pointer(&bytes[head])
 		}
 		head += putWithZero(bytes[head:], e.Command) - 1 + gap

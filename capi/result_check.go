@@ -27,7 +27,7 @@ func (s *serverBinding) withResultCheck(h host, features machineFeatures, check 
 	if features.pulled || !features.snapshots { // In pull mode, the program has asked for the stop by name.
 		return checking
 	}
-	return &startProvingHost{resultCheckingHost: checking, trustsSnapshots: features.emptySnapshots}
+	return &startProvingHost{resultCheckingHost: checking}
 }
 
 func (c resultCheckingHost) apply(entries []statemachine.Entry, results [][]byte) (int, error) {
@@ -51,8 +51,7 @@ func (c resultCheckingHost) restore(snapshot io.Reader) error {
 // before the first change, because a state machine never has two open snapshots.
 type startProvingHost struct {
 	resultCheckingHost
-	trustsSnapshots bool
-	version         uint64 // the version that was announced last, or 0
+	version uint64 // the version that was announced last, or 0
 }
 
 func (p *startProvingHost) prepare() (statemachine.Snapshot, error) {
@@ -60,9 +59,6 @@ func (p *startProvingHost) prepare() (statemachine.Snapshot, error) {
 }
 
 func (p *startProvingHost) prepareWatched(isStart bool) (statemachine.Snapshot, error) {
-	if p.trustsSnapshots {
-		p.check.TrustSnapshots()
-	}
 	s, err := p.host.prepare()
 	if err != nil {
 		return nil, err
@@ -89,7 +85,7 @@ func (p *startProvingHost) apply(entries []statemachine.Entry, results [][]byte)
 
 func (p *startProvingHost) restore(snapshot io.Reader) error {
 	p.beforeChange()
-	return p.resultCheckingHost.restore(snapshot)
+	return p.check.WatchRestore(snapshot, p.resultCheckingHost.restore)
 }
 
 func (p *startProvingHost) expire(index uint64, nanos int64) error {

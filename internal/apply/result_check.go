@@ -110,7 +110,16 @@ func (c *ResultCheck) Restoring() {
 		c.previous = nil
 	}
 	c.used = true
-	c.saved.ShowsState = true // No server stores a snapshot that it suspects to lack the state.
+}
+
+// WatchRestore calls restore, which must read the whole snapshot, and notes the checksum of that.
+func (c *ResultCheck) WatchRestore(snapshot io.Reader, restore func(io.Reader) error) error {
+	var sum checksumWriter
+	err := restore(io.TeeReader(snapshot, &sum))
+	if err == nil {
+		c.noteSnapshot(fmt.Sprint(sum), false)
+	}
+	return err
 }
 
 // TakeStart returns true once after each Load. The caller must then take a snapshot before the state changes, and pass it to Watch.
@@ -120,13 +129,6 @@ func (c *ResultCheck) TakeStart() bool {
 	isFirst := !c.hasStart
 	c.hasStart = true
 	return isFirst
-}
-
-// TrustSnapshots declares that snapshots have the whole state, even if they never change.
-func (c *ResultCheck) TrustSnapshots() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.saved.ShowsState = true
 }
 
 // Watch returns a snapshot that writes the same bytes as s, and notes their checksum if the check needs it.
@@ -188,8 +190,8 @@ func (c *ResultCheck) Compare(entries []statemachine.Entry, results [][]byte) (w
 		case !known || was == sum:
 		case c.startedEmpty():
 			c.previous = nil
-			warning = fmt.Sprintf("entry %d has a different result than before the restart, although the state machine started empty: "+
-				"make results depend only on the commands; %s", index, strayBytesAdvice)
+			warning = fmt.Sprintf("entry %d has a different result than before the restart, although both runs began with equal snapshots: "+
+				"make results depend only on the commands, and snapshots contain the whole state; %s", index, strayBytesAdvice)
 		default:
 			c.stopSaving()
 			return "", fmt.Errorf("entry %d has a different result than before the restart: the state machine did not start empty, or its results depend "+

@@ -86,6 +86,8 @@ func TestResultCheckOnlyWarnsIfSnapshotsProveAnEmptyStart(t *testing.T) {
 		{"equal starts", []string{"empty", "used"}, []string{"empty"}, true},
 		{"a start with the old state", []string{"empty", "used"}, []string{"used"}, false},
 		{"snapshots that leave out the state", []string{"empty", "empty"}, []string{"empty"}, false},
+		{"a restore of a used state", []string{"empty", "restore used"}, []string{"empty"}, true},
+		{"a restore of the unused state", []string{"empty", "empty"}, []string{"empty", "restore empty"}, false},
 		{"no snapshot of the first start", nil, []string{"empty", "used"}, false},
 		{"no snapshot of this start", []string{"empty", "used"}, nil, false},
 	} {
@@ -97,6 +99,14 @@ func TestResultCheckOnlyWarnsIfSnapshotsProveAnEmptyStart(t *testing.T) {
 				check.Load()
 				defer check.Close()
 				for _, text := range snapshots {
+					if restored, isRestore := strings.CutPrefix(text, "restore "); isRestore {
+						check.Restoring()
+						require.NoError(t, check.WatchRestore(strings.NewReader(restored), func(r io.Reader) error {
+							_, err := io.Copy(io.Discard, r)
+							return err
+						}))
+						continue
+					}
 					_, err := check.Watch(textSnapshot{strings.NewReader(text)}, check.TakeStart()).WriteTo(io.Discard)
 					require.NoError(t, err)
 				}

@@ -49,7 +49,7 @@ static oar_status apply_to_keys(void *unused, const oar_entry *entry, size_t one
     const void *value;
     size_t len;
     int count = 0;
-    CHECK(entry->command == NULL && entry->command_len == 0);
+    CHECK((entry->command == NULL) == (entry->level > 0 && entry->level < 4) && entry->command_len == 0);
     OK(oar_kv_put(NO_BYTES, 0, NO_BYTES, 0));
     OK(oar_kv_get(NO_BYTES, 0, &value, &len));
     OK(oar_kv_scan(NO_BYTES, 0, NO_BYTES, 0, count_key, &count));

@@ -4,7 +4,8 @@
 enum { CALLS = 300, TEXT_BYTES_MAX = 6000 };
 
 /* No text of this file contains a zero byte, so its string ends exactly at its length. */
-static void check_string(const void *text, size_t len) { CHECK(len == 0 || strlen(text) == len); }
+static void check_string(const void *text, size_t len) { CHECK(strlen(text) == len); }
+static void check_result(const void *text, size_t len) { CHECK(len == 0 || strlen(text) == len); }
 
 static oar_status admit_text(void *unused, const void *command, size_t len) {
     (void)unused;
@@ -26,7 +27,7 @@ static oar_status echo_query(void *unused, const void *query, size_t len, oar_bu
 static int completed;
 static void check_completion(void *len, const oar_completion *completion) {
     CHECK(completion->status == OAR_OK && completion->result_len == *(size_t *)len);
-    check_string(completion->result, completion->result_len);
+    check_result(completion->result, completion->result_len);
     ADD(completed);
 }
 
@@ -39,7 +40,7 @@ static void check_feed(oar_server *server, const size_t *lengths) {
         OK(oar_feed_next(feed, WAIT_MAX, &batch));
         for (size_t i = 0; i < batch.count && seen < CALLS; i++) {
             CHECK(batch.items[i].data_len == lengths[seen++]);
-            check_string(batch.items[i].data, batch.items[i].data_len);
+            check_result(batch.items[i].data, batch.items[i].data_len);
         }
     }
     OK(oar_feed_free(feed));
@@ -55,7 +56,7 @@ static void a_zero_byte_follows_what_the_library_hands_out(void) {
     oar_server *server = start_single(&echo, &unused);
     memset(text, '7', sizeof text);
     for (int i = 0; i < CALLS; i++) {
-        lengths[i] = (size_t)rand_r(&seed) % (i % 4 == 0 ? TEXT_BYTES_MAX : 300);
+        lengths[i] = i == 1 ? 0 : (size_t)rand_r(&seed) % (i % 4 == 0 ? TEXT_BYTES_MAX : 300);
         OK(oar_propose_async(server, NULL, text, lengths[i], check_completion, &lengths[i]));
     }
     EVENTUALLY(GET(completed) == CALLS);
@@ -66,7 +67,7 @@ static void a_zero_byte_follows_what_the_library_hands_out(void) {
         OK(i % 2 == 0 ? oar_query(server, NULL, text, lengths[i], WAIT_MAX, &result, &len)
                       : oar_propose(server, NULL, text, lengths[i], WAIT_MAX, &result, &len));
         CHECK(len == lengths[i]);
-        check_string(result, len);
+        check_result(result, len);
         oar_free(result);
         OK(oar_query_async(server, NULL, text, lengths[i], check_completion, &lengths[i]));
     }
