@@ -66,6 +66,8 @@ type upgradeLeaderState struct {
 	isNear    bool                  // the members that block the activation need only time
 	doubted   []wire.UpgradeBlocker // see permitBlockers
 	rise      *levelRise            // nil unless every member supports the next level
+
+	comparison programComparison // only for the status and for surveys
 }
 
 // isBusy reports whether the leader has scheduled an entry, or waits before it decides.
@@ -471,7 +473,7 @@ func (u *upgrades) status() wire.UpgradeStatus {
 	}
 	if u.isCaughtUpLeader() {
 		programs, complete := u.memberPrograms()
-		s.Blockers = append(upgradeBlockers(rules, programs), u.leader.doubted...)
+		s.Blockers = slices.Concat(u.leader.comparison.of(rules, programs).blockers, u.leader.doubted)
 		if rules.Held && len(u.leader.doubted) == 0 { // Nothing is due, but the operator must know before ending the hold.
 			isUndoubted := func(p memberProgram) bool { return p.report == nil || !p.report.Stopped }
 			s.Blockers = append(s.Blockers, permitBlockers(slices.DeleteFunc(slices.Clone(programs), isUndoubted))...)

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
 )
 
 // This file describes a release to a person. Nothing depends on its results, so it may guess at the meaning of schema items.
@@ -17,24 +18,15 @@ func (u *upgrades) releaseReport(status *wire.UpgradeStatus) *wire.ReleaseReport
 	if !u.isCaughtUpLeader() || !status.Finalized {
 		return nil
 	}
-	active := u.r.applier.Rules()
 	programs, _ := u.memberPrograms()
-	r := &wire.ReleaseReport{Held: status.Held}
-	for _, p := range programs {
-		if isNewProgram(active, p) {
-			r.New = append(r.New, p.id)
-		} else {
-			r.Old = append(r.Old, p.id)
-		}
-	}
-	if !r.Held && len(r.New)+len(status.Blockers)+len(status.LevelBlockers) == 0 {
+	c := u.leader.comparison.of(u.r.applier.Rules(), programs)
+	if !status.Held && len(c.newPrograms)+len(status.Blockers)+len(status.LevelBlockers) == 0 {
 		return nil
 	}
-	r.Summary = summarizeRelease(active, programs, waitingChanges(active, programs))
-	aboutPrograms := upgradeBlockers(active, programs)
+	r := &wire.ReleaseReport{Held: status.Held, New: c.newPrograms, Old: c.oldPrograms, Summary: c.summary}
 	for _, b := range status.Blockers {
 		// Any other reason can quote the application's data, as the error of a trial does.
-		if !slices.Contains(aboutPrograms, b) && !slices.Contains(obstacleTexts[:], b.Reason) {
+		if !slices.Contains(c.blockers, b) && !slices.Contains(obstacleTexts[:], b.Reason) {
 			b.Reason = ""
 		}
 		r.Blockers = append(r.Blockers, b)
@@ -43,6 +35,43 @@ func (u *upgrades) releaseReport(status *wire.UpgradeStatus) *wire.ReleaseReport
 		r.NextLevel, r.LevelBlockers = status.Level+1, append(r.LevelBlockers, b.Server)
 	}
 	return r
+}
+
+// A programComparison tells how the members' programs differ from the active rules. A leader keeps it, because its cost grows
+// with the schema, and every monitor asks each shard for it every few seconds. Its slices must not be modified.
+type programComparison struct {
+	active   wire.Rules
+	programs []memberProgram
+
+	blockers                 []wire.UpgradeBlocker
+	newPrograms, oldPrograms []raft.ServerID
+	summary                  []string
+}
+
+// of returns the comparison of the given rules and programs. It computes that only if they have changed.
+func (c *programComparison) of(active wire.Rules, programs []memberProgram) *programComparison {
+	if c.active.ExecutesLike(active) && slices.EqualFunc(c.programs, programs, comparesAlike) {
+		return c
+	}
+	*c = programComparison{active: active, programs: programs, blockers: upgradeBlockers(active, programs)}
+	c.summary = summarizeRelease(active, programs, waitingChanges(active, programs))
+	for _, p := range programs {
+		if isNewProgram(active, p) {
+			c.newPrograms = append(c.newPrograms, p.id)
+		} else {
+			c.oldPrograms = append(c.oldPrograms, p.id)
+		}
+	}
+	return c
+}
+
+// comparesAlike reports whether two programs agree in all that a programComparison reads.
+func comparesAlike(a, b memberProgram) bool {
+	if a.report == nil || b.report == nil {
+		return a.id == b.id && a.report == b.report && a.missing == b.missing
+	}
+	hasSameVersions := a.report.VersionMin == b.report.VersionMin && a.report.VersionMax == b.report.VersionMax
+	return a.id == b.id && hasSameVersions && slices.Equal(a.report.Schema, b.report.Schema)
 }
 
 func isNewProgram(active wire.Rules, p memberProgram) bool {

@@ -2,12 +2,15 @@ package replica
 
 import (
 	"fmt"
+	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
 )
 
 func TestSummaryNamesEachPartOfAReleaseOnce(t *testing.T) {
@@ -59,5 +62,42 @@ func TestSummaryNamesEachPartOfAReleaseOnce(t *testing.T) {
 			changes = append(changes, wire.UpgradeChange{Item: line[1:], Removes: line[0] == '-'})
 		}
 		require.Equal(t, want, summarizeChanges(changes))
+	}
+}
+
+func TestLeaderComparesProgramsAgainOnlyAfterAChange(t *testing.T) {
+	random := rand.New(rand.NewPCG(1, 0))
+	schemas := [][]string{nil, {"state.A int"}, {"state.A int", "state.B int"}}
+	active, programs := wire.Rules{Level: 4, Version: 1}, []memberProgram{{id: 1}, {id: 2}}
+	var kept programComparison
+	for range 2000 {
+		programs = slices.Clone(programs)
+		p, report := &programs[random.IntN(2)], programReport{VersionMin: 1, VersionMax: 2}
+		if p.report != nil {
+			report = *p.report
+		}
+		p.report = &report
+		switch n := random.IntN(3); random.IntN(7) {
+		case 0:
+			active.Version = uint64(1 + n)
+		case 1:
+			active.Schema = schemas[n]
+		case 2:
+			report.VersionMin = uint64(1 + n)
+		case 3:
+			report.VersionMax = uint64(1 + n)
+		case 4:
+			report.Schema = schemas[n]
+		case 5:
+			p.id = raft.ServerID(1 + n)
+		default:
+			p.report, p.missing = nil, fmt.Sprint("reason ", n)
+		}
+		got, want := *kept.of(active, programs), *new(programComparison).of(active, programs)
+		got.programs, want.programs = nil, nil
+		require.Equal(t, want, got)
+
+		before := &kept.programs[0]
+		require.Same(t, before, &kept.of(active, slices.Clone(programs)).programs[0])
 	}
 }
