@@ -197,7 +197,7 @@ func (r *rowsCommand) printRows(ctx context.Context, out *bufio.Writer, groups [
 	case isOneKey && last == "":
 		return withCode(exitFailed, fmt.Errorf("%s has no row with the key %q", name, strings.Join(r.selection.Key, " ")))
 	case more && out.Flush() == nil: // The caller reports a failed write.
-		fmt.Fprintf(verbatim(stderr), "there are more rows: --after %s\n", shell.Word(last))
+		fmt.Fprintf(verbatim(stderr), "there are more rows: pass --limit 0, or --after %s\n", shell.Word(last))
 	}
 	return nil
 }

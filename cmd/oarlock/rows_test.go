@@ -115,7 +115,7 @@ func TestOperatorSeesTheRowsCallsAndMetricsOfAModel(t *testing.T) {
 	require.Contains(t, run("Fields", "other").succeeds(t), `{"key": "other", "row": {"kind": "TYPE_BOOL", "cardinality": "CARDINALITY_UNKNOWN", "number": 0, "name": "other", `)
 	first := run("Fields", "--prefix", "sec", "--limit", "1")
 	require.Regexp(t, `^{"key": "secret-a", .*\n$`, first.succeeds(t))
-	require.Equal(t, `there are more rows: --after '"secret-a"'`+"\n", first.stderr)
+	require.Equal(t, `there are more rows: pass --limit 0, or --after '"secret-a"'`+"\n", first.stderr)
 	require.Regexp(t, `^{"key": "secret-b", .*\n$`, run("Fields", "--after", `"secret-a"`).succeeds(t))
 	run("Fields", "sec").fails(t, exitFailed, `Fields has no row with the key "sec"`)
 	run("Stock", "-1").fails(t, exitFailed, "has no row")
