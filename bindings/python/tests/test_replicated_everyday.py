@@ -47,6 +47,7 @@ class Gauge:
     def labels(self, *labels, **named): return self
     def set(self, value, tags=None): self.value = value
     def stamp(self, rows, value): rows.append(value)
+    def stamp_first(self, lists, value): lists[0].append(value)
     def __enter__(self): return self
     def __exit__(self, *error): pass
 last = Gauge()
@@ -54,7 +55,7 @@ def record(name, value): last.set(value)
 def recorded(): return last.value
 """
 OUTLETS = """
-import gauges, heapq, sys, time
+import gauges, heapq, json, sys, time
 from gauges import recorded
 log, GAUGE, SEEN, BY_NAME, DICE = logging.getLogger("desk"), gauges.Gauge(), [], collections.defaultdict(float), random.Random(1)
 SAME = GAUGE
@@ -76,6 +77,16 @@ def warn(value):
 def fill(rows, value): GAUGE.stamp(rows, value)
 def push(rows, value): heapq.heappush(rows, value)
 def same(value): return value
+def audit(**fields):
+    record = {"at": time.time()}
+    record.update(fields)
+    log.info(json.dumps(record))
+def stamped(t, **fields):
+    fields["t"] = t
+    log.info("%s", fields)
+def new_record():
+    record = dict(t=random.random())
+    return record
 """
 OUTLET_FIELDS = "self.rows = [0.0]; self.row = Row(); self.log = logging.getLogger('a'); self.rebuild()"
 OUTLET_MEMBERS = """@oarlock.after_restore
@@ -88,6 +99,10 @@ MEASURED = [
     "gauge = GAUGE.labels(n); gauge.set(t)", "with GAUGE.labels(t) as gauge: gauge.set(t)", "gauges.record('a', t)", "report('step', t)", "warn(t)",
     "SEEN.append(t)", "BY_NAME['a'] += t", "GAUGE.value = t", "if t > 0.5: GAUGE.set(1)", "if t > 0.5: report('slow', 1)", "time.sleep(t / 1e9)",
     "log.info('%s', same(t))", "total = 0; total += t; log.info('%s', total)", "GAUGE.set(t); log.info('%s', GAUGE.value)",
+    "audit(n=n, t=t)", "if t > 0.5: audit(n=n)", "stamped(t, n=n)", "r = {'t': t}; r['rows'] = self.rows; log.info('a', extra=r)",
+    "r = new_record(); r.setdefault('u', t); r.pop('secret', None); log.info(' '.join(f'{k}={v}' for k, v in r.items()))",
+    "r = {}\n        if t > 0.5: r['slow'] = True\n        log.info('%s', r)", "r = [self.row]; r.append(t); r += [n]; log.info('%s', r)",
+    "r = {}; r['n'] = n; GAUGE.set(t, tags=r)",
 ]  # fmt: skip
 STORED = [
     "self.log.info('%s', self.rows.append(t))", "self.row.set(t)", "self.alias.append(t)", "GAUGE.stamp(self.rows, t)", "fill(self.rows, t)",
@@ -99,6 +114,12 @@ STORED = [
     "BY_NAME.get('none', self.rows).append(t)", "BY_NAME['rows'] = self.rows; BY_NAME['rows'].append(t)", "if t > 0.5: fill(self.rows, 1)",
     "if t > 0.5: self.row.at = 1", "kept = 0\n        if t > 0.5: kept = 1\n        self.row.at = kept", "setattr(self.row, 'at', t)",
     "self.gauge.set(t); self.row.at = getattr(self, 'gauge').value", "self.rows = self.gauge = []; self.gauge.append(t)",
+    "r = []; r.append(t); self.rows = r", "r = self.rows = []; r.append(t)", "r = []; self.rows = r; r.append(t)", "r = same(self.rows); r.append(t)",
+    "r = []\n        if n: r = self.rows\n        r[0] = t", "r = {}; r['a'] = self.rows; r['a'] += [t]", "r = {}; r.setdefault('a', self.rows).append(t)",
+    "r = {}; r.update(t=t); self.row.at = r.get('t')", "r = {}; r['t'] = t; self.rows += r.values()", "r = [0]; r[int(t * 2)] = 1",
+    "r = {}\n        if t > 0.5: r['a'] = 1\n        log.info(r['a'])", "r = []\n        if t > 0.5: r.append(1)\n        r.pop()",
+    "r = []; r.append(self.rows); GAUGE.stamp_first(r, t)", "r = {}; r[0] = self.rows; GAUGE.stamp_first(r, t)", "r = []; (lambda r: r.append(t))(self.rows)",
+    "r = new_record(); r.update(u=t); self.row.at = r.get('t')",
 ]  # fmt: skip
 
 

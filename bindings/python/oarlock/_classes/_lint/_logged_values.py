@@ -9,12 +9,12 @@ from __future__ import annotations
 import ast
 import collections
 import enum
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Optional
 
 from ..._values._forms import FORMS
 from ..._values._types import SCALARS
-from .._functions import bases_of, called_name, resolve
+from .._functions import bases_of, called_name, functions_in, resolve
 from ._flow import arguments_of, is_called_by
 from ._inference import UNKNOWN, Program
 from ._outside_objects import OutsideObjects, Place, steps
@@ -26,8 +26,10 @@ _COMPUTING = frozenset((
     "astimezone", "date", "hex", "isoformat", "strftime", "timedelta", "timestamp", "total_seconds", "ctime", "gmtime", "localtime", "fromtimestamp",
     "monotonic", "monotonic_ns", "now", "perf_counter", "perf_counter_ns", "process_time", "time", "time_ns", "utcnow", "uuid4", "isEnabledFor",
 ))  # fmt: skip
-_READING = _COMPUTING | {"max", "min", "sum", "list", "sorted", "getLogger", "LoggerAdapter", "bind"}
+_READING = _COMPUTING | {"max", "min", "sum", "list", "dict", "sorted", "getLogger", "LoggerAdapter", "bind"}
 _DRAWING = frozenset(("random", "randint", "randrange", "uniform", "token_hex"))  # Their results are immutable too.
+_FILLING = frozenset(("append", "extend", "insert", "setdefault", "update"))
+_NEVER_FAILING = _FILLING | {"clear", "copy", "get", "items", "keys", "values"}  # Their failure cannot depend on the items of a dict or a list.
 _DISPLAYS = (ast.Tuple, ast.List, ast.Dict)
 _OPERATIONS = (ast.BinOp, ast.UnaryOp, ast.Compare, ast.FormattedValue, ast.JoinedStr, ast.keyword, *_DISPLAYS)
 _COMPREHENSIONS = (ast.ListComp, ast.GeneratorExp, ast.comprehension)
@@ -97,7 +99,7 @@ class LoggedValues:
             return self._is_result_logged(parent, body)
         if isinstance(parent, (ast.Attribute, ast.Subscript)):
             if not isinstance(parent.ctx, ast.Load):
-                return self._is_write_logged(parent, body)
+                return self._is_write_logged(parent, body) and (node is parent.value or self._is_metric(parent, body))
             return (node is parent.value or self._is_metric(parent, body)) and self.is_only_logged(parent, body)
         return isinstance(parent, (*_OPERATIONS, ast.Starred)) and self.is_only_logged(parent, body)
 
@@ -107,7 +109,7 @@ class LoggedValues:
             return True
         if not callees and called_name(call) in _READING and self.is_only_logged(call, body):
             return True
-        if self._is_measurement(call, body):
+        if self._is_measurement(call, body) or self._is_call_on_message(call, body):
             return is_unused or self.is_only_logged(call, body)
         is_guessed = resolve(call.func, body.names) is None and bool(body.of(getattr(call.func, "value", call)) & UNKNOWN)
         return bool(callees) and not is_guessed and all(self._is_argument_logged(node, call, callee, body) for callee in callees)
@@ -127,7 +129,7 @@ class LoggedValues:
             if not isinstance(target, ast.Name) or target.id not in body.variables:
                 is_logged = self._is_write_logged(target, body)
             else:  # With +=, the variable may be another name for a stored list.
-                is_own = not isinstance(statement, ast.AugAssign) or self._is_detached(target, body)
+                is_own = not isinstance(statement, ast.AugAssign) or self._is_detached(target, body) or self._is_message(target, body)
                 is_logged = is_own and bool(_loads(target.id, body)) and self._are_uses_logged(target.id, body)
             if not is_logged:
                 return False
@@ -158,11 +160,11 @@ class LoggedValues:
                 is_harmless = resolve(node.func, body.names) is not None and all(map(self._only_logs, callees))
             else:
                 is_harmless = is_lookup or called_name(node) in _READING or self.is_log_call(node, body)
-            is_harmless = is_harmless or self._is_measurement(node, body)
+            is_harmless = is_harmless or self._is_measurement(node, body) or self._is_call_on_message(node, body)
         elif isinstance(node, _ASSIGNMENTS):
             is_harmless = not callees and self._is_assignment_logged(node, body)
         elif isinstance(node, ast.Subscript):
-            is_harmless = not callees and (isinstance(node.slice, ast.Slice) or self._is_metric(node, body))
+            is_harmless = not callees and (isinstance(node.slice, ast.Slice) or self._is_metric(node, body) or self._is_message(node.value, body))
         else:
             is_harmless = not callees and isinstance(node, (*_HARMLESS, ast.Starred))
         return is_harmless and all(self.has_no_effect(child, body) for child in body.children(node))
@@ -178,6 +180,45 @@ class LoggedValues:
         definition = body.definition
         return isinstance(definition, ast.FunctionDef) and self._holds(("silent", body), lambda: all(map(is_harmless, definition.body)))
 
+    # ---- Messages ----
+
+    def _is_message(self, node: ast.AST, body: Body) -> bool:
+        """Recognizes a variable with a new dict or list that is only logged. Its items may be part of the state."""
+        if not isinstance(node, ast.Name) or node.id not in body.variables:
+            return False
+        return self._holds(("message", body, node.id), lambda: self._has_only_new_values(node.id, body) and self._are_uses_logged(node.id, body))
+
+    def _has_only_new_values(self, variable: str, body: Body) -> bool:
+        for node in body.nodes:
+            parent = body.parents.get(node)
+            if not isinstance(node, ast.Name):  # A parameter, a pattern or a handler may bind the name too.
+                is_bound = variable in (node.arg if isinstance(node, ast.arg) else None, getattr(node, "name", None))
+                is_safe = not is_bound or node is getattr(parent, "kwarg", None)
+            elif node.id != variable:
+                continue
+            elif isinstance(node.ctx, ast.Store):
+                is_safe = isinstance(parent, ast.AugAssign) or (_is_only_target(node, body) and self._is_new(body.parents[node].value, body))
+            else:  # Any other use of brackets fails for a missing key, and a clock may have decided about that key.
+                is_safe = not isinstance(parent, ast.Subscript) or _is_only_target(parent, body)
+            if not is_safe:
+                return False
+        return True
+
+    def _is_new(self, node: Optional[ast.AST], body: Body) -> bool:
+        """Recognizes an expression that creates a dict or a list."""
+        if not isinstance(node, ast.Call):
+            return isinstance(node, (ast.Dict, ast.List, ast.DictComp, ast.ListComp))
+        if resolve(node.func, body.names) is None:
+            return ast.unparse(node.func) in {"dict", "list"} - body.names.keys()
+        results = [(result.value, callee) for callee in body.callees[node] for result in callee.nodes if isinstance(result, ast.Return) and result.value]
+        is_plain = [callee.function for callee in body.callees[node]] == functions_in(resolve(node.func, body.names))  # A wrapper may keep results.
+        return is_plain and bool(results) and self._holds(("new", body, node), lambda: all(self._is_new(*r) or self._is_message(*r) for r in results))
+
+    def _is_call_on_message(self, call: ast.Call, body: Body) -> bool:
+        has_default = called_name(call) == "pop" and len(call.args) == 2
+        is_method = isinstance(call.func, ast.Attribute) and (call.func.attr in _NEVER_FAILING or has_default) and not body.callees[call]
+        return is_method and self._is_message(getattr(call.func, "value", call), body)
+
     # ---- Metrics ----
 
     def _is_measurement(self, call: ast.Call, body: Body) -> bool:
@@ -191,6 +232,8 @@ class LoggedValues:
         statement = body.parents[target]
         if not isinstance(statement, _ASSIGNMENTS) or len(getattr(statement, "targets", ())) > 1:  # A field may be the other target.
             return isinstance(statement, ast.Delete) and self._is_metric(target, body)
+        if isinstance(target, ast.Subscript) and self._is_message(target.value, body):
+            return True
         return self._is_metric(target, body) and (statement.value is None or self._is_detached(statement.value, body))
 
     def _is_metric(self, node: ast.AST, body: Body) -> bool:
@@ -252,7 +295,7 @@ class LoggedValues:
 
     def _is_each_value(self, test: Callable[[ast.AST, Body], bool], variable: str, body: Body) -> bool:
         """Tests all that a variable gets. An argument from a caller passes if nothing is known of its type."""
-        values = [(value, body) for value in _assigned_values(variable, body)]
+        values = [(value, body) for value in (*_assigned_values(variable, body), *_inserted_values(variable, body))]
         if _is_parameter(variable, body) and body in self._entered:
             if any(value.around or not (value.cls is Any or _is_scalar(value.cls)) for value in body.known.get(variable, UNKNOWN)):
                 return False
@@ -275,6 +318,21 @@ def _is_parameter(name: str, body: Body) -> bool:
 
 def _loads(name: str, body: Body) -> list[ast.Name]:
     return [node for node in body.nodes if isinstance(node, ast.Name) and node.id == name and isinstance(node.ctx, ast.Load)]
+
+
+def _is_only_target(node: ast.AST, body: Body) -> bool:
+    statement = body.parents[node]
+    return statement.target is node if isinstance(statement, ast.AnnAssign) else isinstance(statement, ast.Assign) and statement.targets == [node]
+
+
+def _inserted_values(name: str, body: Body) -> Iterator[Optional[ast.AST]]:
+    """Yields the expressions that a function puts into the container in a variable."""
+    for use in (body.parents[node] for node in _loads(name, body)):
+        outer = body.parents[use]
+        if isinstance(use, ast.Subscript) and _is_only_target(use, body) and ast.unparse(use.value) == name:
+            yield from (use.slice, outer.value)
+        elif isinstance(use, ast.Attribute) and use.attr in _FILLING and isinstance(outer, ast.Call):
+            yield from (*outer.args, *outer.keywords)
 
 
 def _assigned_values(name: str, body: Body) -> Iterable[Optional[ast.AST]]:
