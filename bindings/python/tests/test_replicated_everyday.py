@@ -42,12 +42,18 @@ def test_an_everyday_class_starts_and_its_replicas_agree(kind: type) -> None:
 # ---- Logs and metrics ----
 
 GAUGES = """
+import functools
 class Gauge:
     def __init__(self): self.value = 0
     def labels(self, *labels, **named): return self
     def set(self, value, tags=None): self.value = value
     def stamp(self, rows, value): rows.append(value)
     def stamp_first(self, lists, value): lists[0].append(value)
+    def observe(self, value):
+        if value < 0: raise ValueError("negative")
+        self.value = value
+    def counted(self, *errors):
+        return lambda function: functools.wraps(function)(lambda *args: function(*args))
     def __enter__(self): return self
     def __exit__(self, *error): pass
 last = Gauge()
@@ -153,6 +159,39 @@ def test_a_random_value_is_refused_unless_it_only_reaches_logs_and_metrics(load:
     kind = load(measuring(statements)).Desk
     differs = len({outcome(kind(), 1) for _ in range(60)}) > 1
     assert any("random()" in text for text in marked(kind)) == differs == (use in STORED), statements
+
+
+TIMERS = """
+import gauges, time
+class Timer:
+    def __init__(self): self.seen = []
+    def observe(self, value): self.seen.append(value)
+    def timed(self, name):
+        seen = self.seen
+        def decorate(function):
+            @functools.wraps(function)
+            def wrapper(*args):
+                {statement}
+                return function(*args)
+            return wrapper
+        return decorate
+METRIC = {metric}
+"""
+
+
+@pytest.mark.usefixtures("gauges")
+@pytest.mark.parametrize(
+    ("decorator", "statement", "differs"),
+    [
+        ("counted()", "", False), ("labels('a').counted(KeyError)", "", False), ("timed('a')", "self.observe(time.time())", False),
+        ("timed('a')", "seen.append((name, time.time()))", False), ("timed('a')", "return self.seen[-1]", True), ("timed('a')", "return seen[-1]", True),
+    ],
+)  # fmt: skip
+def test_a_metric_may_be_a_decorator_unless_the_wrapper_reads_it(load: Load, decorator: str, statement: str, differs: bool) -> None:
+    classes = TIMERS.format(statement=statement, metric="Timer()" if statement else "gauges.Gauge()")
+    members = f"@oarlock.query\n    @METRIC.{decorator}\n    def look(self) -> float: return 0.0"
+    kind = load(desk(classes, step="METRIC.observe(random.random())", members=members)).Desk
+    assert any("random()" in text for text in marked(kind)) == (len({(kind().step(1), kind().look()) for _ in range(2)}) > 1) == differs
 
 
 def test_a_logger_in_an_attribute_may_get_a_set_a_hash_or_a_context_variable(load: Load) -> None:

@@ -255,8 +255,22 @@ class LoggedValues:
         entered, bodies, _ = self._objects.code
         self.add(entered, bodies)
         for node, body in self._objects.uses.get(place.key, ()):
+            if self._is_timing_decorator(node, place, body):
+                continue
             is_read = isinstance(getattr(node, "ctx", None), ast.Load)
             if not (self.is_only_logged(node, body) if is_read else self._is_write_logged(node, body)):
+                return False
+        return True
+
+    def _is_timing_decorator(self, node: ast.AST, place: Place, body: Body) -> bool:
+        """Recognizes the metric in ``@LATENCY.time()``. That line ran at the import, so only the wrapper can read the metric."""
+        path = next((path for line in getattr(body.definition, "decorator_list", ()) if node in (path := list(steps(line)))), None)
+        if path is None or any(self._objects.may_raise(place, getattr(step, "attr", "__enter__")) for step in path):
+            return False
+        for wrapper in (other for other in self._objects.code[1] if body.function in other.wrapped or _has_captured(other, body.function)):
+            captured = (use for name in wrapper.function.__code__.co_freevars for use in _loads(name, wrapper))
+            parts = (use for use in captured if (part := self._objects.place(use, wrapper)) and not _is_scalar(type(part.value)))
+            if not all(self._is_metric(use, wrapper) for use in parts):  # The decorator may have taken them from the metric.
                 return False
         return True
 
@@ -314,6 +328,10 @@ def _is_scalar(cls: Any) -> bool:
 
 def _is_parameter(name: str, body: Body) -> bool:
     return any(isinstance(node, ast.arg) and node.arg == name for node in body.nodes)
+
+
+def _has_captured(body: Body, function: Any) -> bool:
+    return any(body.names.get(name) is function for name in body.function.__code__.co_freevars)
 
 
 def _loads(name: str, body: Body) -> list[ast.Name]:
