@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import random
 import re
+import runpy
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -192,6 +193,20 @@ def test_a_metric_may_be_a_decorator_unless_the_wrapper_reads_it(load: Load, dec
     members = f"@oarlock.query\n    @METRIC.{decorator}\n    def look(self) -> float: return 0.0"
     kind = load(desk(classes, step="METRIC.observe(random.random())", members=members)).Desk
     assert any("random()" in text for text in marked(kind)) == (len({(kind().step(1), kind().look()) for _ in range(2)}) > 1) == differs
+
+
+@pytest.mark.parametrize("file", ["meters.py", "meters/__init__.py", "meters/core.py"])
+@pytest.mark.parametrize("is_listed", [True, False])
+def test_a_library_is_recognized_outside_site_packages(load: Load, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, file: str, is_listed: bool) -> None:
+    """An object of the application that can raise an exception is no metric."""
+    for name, text in {file: GAUGES, "a-1.dist-info/RECORD": f"{file if is_listed else 'other/' + file},sha256=0,1\n"}.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(text)
+    name, module = file.removesuffix(".py").removesuffix("/__init__").replace("/", "."), ModuleType("meters")
+    vars(module).update(runpy.run_path(str(tmp_path / file), run_name=name))
+    monkeypatch.setitem(sys.modules, name, module)
+    kind = load(desk(f"import sys\nMETRIC = sys.modules[{name!r}].Gauge()", step="METRIC.observe(random.random())")).Desk
+    assert bool(marked(kind)) != is_listed
 
 
 def test_a_logger_in_an_attribute_may_get_a_set_a_hash_or_a_context_variable(load: Load) -> None:

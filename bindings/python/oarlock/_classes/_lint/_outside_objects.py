@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import contextlib
 import dis
 import functools
 import logging
@@ -12,6 +13,7 @@ import sys
 import time
 import warnings
 from collections.abc import Iterator
+from pathlib import Path
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple, Optional
 
@@ -41,6 +43,18 @@ def steps(node: ast.AST) -> Iterator[ast.AST]:
     while isinstance(node, (ast.Attribute, ast.Subscript, ast.Call)):
         node = node.func if isinstance(node, ast.Call) else node.value
         yield node
+
+
+@functools.lru_cache(maxsize=1024)
+def _is_in_record(module: str, file: str) -> bool:
+    """Reports whether an installer has listed the file of a module, as ``pip install --target`` does beside the package."""
+    parts, depth = Path(file).parts, module.count(".") + 1 + (Path(file).stem == "__init__")
+    line = "\n" + "/".join(parts[-depth:]) + ","
+    for record in Path(*parts[:-depth]).glob("*.dist-info/RECORD"):
+        with contextlib.suppress(OSError):  # Without the proof, the code counts as the application's.
+            if os.fsencode(line) in b"\n" + record.read_bytes():
+                return True
+    return False
 
 
 class OutsideObjects:
@@ -108,7 +122,9 @@ class OutsideObjects:
     def _is_own(self, cls: type) -> bool:
         module = str(member_of(cls, "__module__"))
         file = member_of(sys.modules.get(module), "__file__")
-        return not is_ours(module) and (module not in sys.modules or is_application(module, str(file or "<frozen >"), self._program.packages))
+        if is_ours(module) or (file and module.partition(".")[0] not in self._program.packages and _is_in_record(module, str(file))):
+            return False
+        return module not in sys.modules or is_application(module, str(file or "<frozen >"), self._program.packages)
 
     def may_raise(self, place: Place, method: str) -> bool:
         """Reports whether an object of the application may refuse a call, as a rate limiter does."""
