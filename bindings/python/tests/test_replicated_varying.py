@@ -155,6 +155,40 @@ def test_a_default_is_refused_if_each_import_gives_another(load: Load, head: str
     assert [".at from a default that calls" in text for text in marked(load(source).Desk)] == [True] * differs
 
 
+INJECTED = """
+def fixed(): return 1
+def stamp(n, clock=random.random): return clock()
+def by_name(*, dice=random): return dice.random()
+def by_helper(clock=draw): return clock()
+def logged(clock=random.random): log.info('%s', clock())
+def unless_given(at=None, clock=random.random): return clock() if at is None else at
+def optional(stamps=False, clock=random.random): return clock() if stamps else 0
+def replaced(clock=random.random):
+    clock = fixed
+    return clock()
+def injecting(function): return functools.wraps(function)(lambda: function(clock=fixed))
+@injecting
+def injected(clock=random.random): return clock()
+class Slip:
+    def __init__(self, clock=random.random): self.at = clock()
+class Fixed(Slip):
+    def __init__(self): super().__init__(fixed)
+class Heir(Fixed):
+    def __init__(self): super().__init__()
+"""
+DEFAULTED = ["stamp(n)", "self.stamp(n)", "by_name()", "by_helper()", "unless_given()", "Slip().at", "(stamp(n, fixed), stamp(n))"]
+OVERRIDDEN = [
+    "stamp(n, fixed)", "self.stamp(n, fixed)", "self.stamp(n, clock=fixed)", "stamp(*[n, fixed])", "stamp(n, **{'clock': fixed})", "logged()",
+    "functools.partial(stamp, clock=fixed)(n)", "unless_given(n)", "optional()", "replaced()", "injected()", "Heir().at",
+]  # fmt: skip
+
+
+@pytest.mark.parametrize("result", DEFAULTED + OVERRIDDEN)
+def test_a_function_in_a_default_is_followed_if_the_call_omits_it(load: Load, result: str) -> None:
+    kind = load(desk(CLOCKS + INJECTED, result=result, members="def stamp(self, n, clock=random.random): return clock()")).Desk
+    assert bool(marked(kind)) == (kind().step(1) != kind().step(1)) == (result in DEFAULTED)
+
+
 @pytest.mark.parametrize(("result", "is_refused"), [("hash(n)", True), ("hash(len(n))", False)])
 def test_the_hash_of_a_text_is_refused(load: Load, result: str, is_refused: bool) -> None:
     assert ["calls hash()" in text for text in marked(load(desk("", result=result, parameter="n: str")).Desk)] == [True] * is_refused

@@ -14,7 +14,7 @@ import itertools
 import logging
 import uuid
 from collections.abc import Iterator, Mapping
-from types import BuiltinFunctionType, MethodType
+from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple, Optional, Union
 
 from ..._values._objects import attributes_of
@@ -30,6 +30,8 @@ CONSTRUCTORS = ("__init__", "__post_init__", "model_post_init")
 READINGS_MAX = 8  # A function is read for so many different arguments, and then once for unknown ones.
 
 _Arguments = Mapping[Union[int, str], Values]  # By position or name. The key "*" stands for all others, and "**" for some.
+_UNSURE: _Arguments = {"?": UNKNOWN}  # The function may get other arguments than those that the source shows.
+_CALLABLE_DEFAULTS = (FunctionType, BuiltinFunctionType, MethodType, ModuleType, functools.partial)
 _FILLED = type("Filled", (), {})  # It stands for the fields of a copy, whose fallbacks have run in the original.
 _NEVER_FALSE = frozenset((datetime.date, datetime.datetime, uuid.UUID, _FILLED))
 _EVALUATED_FIRST = ("generators", "iter", "value")
@@ -68,6 +70,25 @@ class Body:
             given = arguments.get(name) or arguments.get(position) or arguments.get("*") or arguments.get("**") or literal(default)
             self.known[name] = given - NONE if type(default) is CallerDefault else given
         self.keywords: _Arguments = {name: values for name, values in arguments.items() if isinstance(name, str) and name not in self.known}
+        self.names.update(self._fixed_defaults(arguments))
+
+    def _fixed_defaults(self, arguments: _Arguments) -> dict[str, Any]:
+        """Returns the parameters that certainly hold their default, if that is a function or a module, as in ``clock=time.time``."""
+        code = self.function.__code__
+        parameters = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
+        omitted = [name for position, name in enumerate(parameters) if name not in arguments and position not in arguments]
+        found = {name: self._defaults[name] for name in omitted if any(type(self._defaults[name]) is cls for cls in _CALLABLE_DEFAULTS)}
+        is_implicit = code.co_name.endswith("__") and code.co_name != "__init__"  # The search does not know its arguments.
+        if not found or self.definition is None or is_implicit or arguments.keys() & {"*", "**", *_UNSURE}:
+            return {}
+        nodes = list(ast.walk(self.definition))
+        tests = (getattr(node, "test", node) for node in nodes if isinstance(node, (ast.If, ast.IfExp, ast.BoolOp)))
+        tested = {part.id for test in tests for part in ast.walk(test) if isinstance(part, ast.Name)}
+        if any(type(self._defaults[name]) in (bool, str) or {value.cls for value in self.known[name]} == {bool} for name in tested.intersection(parameters)):
+            return {}  # An option such as stamp=False may keep the default from being called.
+        bound = [node.arg for node in nodes if isinstance(node, ast.arg)]
+        bound += [node.id for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)]
+        return {name: default for name, default in found.items() if bound.count(name) == 1}
 
     def of(self, node: ast.AST) -> Values:
         """Returns what is known of an expression that has been read."""
@@ -211,7 +232,8 @@ class Search:
             arguments = {0: receiver or UNKNOWN, **_shifted(arguments, 1)}
         # The wrappers of decorators are read beside the function, because they pass on its arguments in *args.
         layers = [layer for function in functions_in(called) for layer in layers_of(function) if is_own(layer, self._program.packages)]
-        results = {layer: self._read_once(layer, owner, takes_class, arguments) for layer in layers}
+        inner = {**arguments, **_UNSURE}  # A wrapper may add arguments.
+        results = {layer: self._read_once(layer, owner, takes_class, arguments if layer in functions_in(called) else inner) for layer in layers}
         return union(result for layer, result in results.items() if unwrap(layer) is layer) or UNKNOWN
 
     def _read_once(self, function: Any, owner: Any, takes_class: bool, arguments: _Arguments) -> Values:
@@ -341,13 +363,15 @@ class Search:
             return self._call(member_of(receiver, name), receiver, arguments, instance)
         if isinstance(node.value, ast.Call) and called_name(node.value) == "super":
             members = [namespace(base, type).get(name) for base in bases_of(body.names.get("__class__"))[1:]]
-            return union([self._call(member, body.owner, arguments, body.known.get("self", UNKNOWN)) for member in members])
+            nearest, later = next((member for member in members if member is not None), None), {**arguments, **_UNSURE}
+            return union([self._call(member, body.owner, arguments if member is nearest else later, body.known.get("self", UNKNOWN)) for member in members])
         if called is not None:
             return self._call(called, None, arguments)
         if receiver is not None and self._every_object:
             self._call(member_of(type(receiver), name), receiver, arguments, body.of(node.value))
         values = self._receivers(body.of(node.value), may_guess=self._every_object or name not in CONTAINER_METHODS)
-        results = [self.method(member, value, arguments) for value in values if (member := member_of(value.cls, name)) is not None]
+        given = {**arguments, **_UNSURE} if body.of(node.value) & UNKNOWN else arguments  # The method may be another class's.
+        results = [self.method(member, value, given) for value in values if (member := member_of(value.cls, name)) is not None]
         return union(results) | (body.of(node.value) & UNKNOWN if results else frozenset())
 
     def _unpacked(self, node: ast.expr, body: Body) -> _Arguments:
