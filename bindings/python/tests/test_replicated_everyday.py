@@ -401,6 +401,56 @@ def test_no_combination_of_rounds_passes_if_it_depends_on_their_order(load: Load
         assert is_refused(load, statements) or not depends_on_order(load, statements), statements
 
 
+# ---- The rows of a table in a query ----
+
+PAGES = """
+@dataclass
+class Page:
+    text: str = "a"
+    views: int = 0
+    tags: list[str] = field(default_factory=list)
+    @property
+    def score(self): return self.views * 2
+class Seat(pydantic.BaseModel):
+    model_config = {"validate_assignment": True}
+    free: int = pydantic.Field(0, ge=0)
+"""
+PAGE_FIELDS = "self.pages: oarlock.Table[str, Page] = oarlock.Table(); self.seats: oarlock.Table[str, Seat] = oarlock.Table()"
+# Each has a write, and code around it.
+LOST = [
+    ("self.pages['a'].views += 1", "{}; return self.pages['a']"), ("self.pages['a'].text = '*'", "{}; return self.pages['a']"),
+    ("self.pages.get('a').tags.append('b')", "{}; return self.pages['a']"), ("p.views += 1", "p = self.pages['a']; {}; return p.text"),
+    ("p.views += 1", "p = self.pages.get('a')\n        if p is None or not p: return None\n        {}; return p.text"),
+]  # fmt: skip
+SEEN = [
+    ("p.text = '*'", "p = self.pages['a']; {}; return p"), ("p.views += 1", "p = self.pages['a']; {}; return p"),
+    ("p.views += 1", "p = self.pages['a']; {}; return p.views"), ("p.views += 1", "p = self.pages['a']; {}; return p.score"),
+    ("p.views += 1", "p = q = self.pages['a']; {}; return q"), ("p.views += 1", "q = Page(); p = self.pages.get('b', q); {}; return q"),
+    ("p.tags += ['b']", "p = self.pages['a']; tags = p.tags; {}; return tags"),
+    ("self.seats['a'].free -= 1", "try: {}\n        except ValueError: return 'full'"),
+]  # fmt: skip
+
+
+@pytest.mark.parametrize(("write", "code"), LOST + SEEN)
+def test_a_query_may_change_its_copy_of_a_row_if_that_shows_in_the_answer(load: Load, write: str, code: str) -> None:
+    def run(statement: str) -> tuple[list[str], str]:
+        members = f"@oarlock.query\n    def look(self) -> object:\n        {code.format(statement)}"
+        kind = load(desk(PAGES, PAGE_FIELDS, "self.pages['a'] = Page(); self.seats['a'] = Seat()", members=members)).Desk
+        reasons = marked(kind)
+        with OneReplica(kind, "level 3").connect() as proxy:
+            proxy.step(1)
+            return reasons, repr(proxy.look())
+
+    reasons, answer = run(write)
+    assert (answer == run("pass")[1]) == ((write, code) in LOST)
+    assert ["row of the table pages" in text for text in reasons] == [True] * ((write, code) in LOST)
+
+
+def test_a_query_may_change_a_row_for_a_command_that_calls_it(load: Load) -> None:
+    members = "@oarlock.query\n    def look(self) -> None: self.pages['a'].views += 1"
+    assert not marked(load(desk(PAGES, PAGE_FIELDS, "self.look()", members=members)).Desk)
+
+
 # ---- A defaultdict inside a container ----
 
 NESTED = [

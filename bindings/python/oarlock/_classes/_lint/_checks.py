@@ -10,6 +10,7 @@ from ._changing_queries import changed_fields
 from ._context_variables import inherited_variables
 from ._determinism import varying_values
 from ._inference import Program
+from ._lost_writes import lost_writes
 from ._members import assigned_patterns, hidden_methods
 from ._outside_state import broken_locals, changed_variables
 from ._references import fragile_references
@@ -23,6 +24,7 @@ CHECKS: tuple[Callable[[Program], Iterable[Finding]], ...] = (
     ordered_sets,
     inherited_variables,
     changed_fields,
+    lost_writes,
     broken_locals,
     changed_variables,
     assigned_patterns,
