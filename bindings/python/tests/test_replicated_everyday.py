@@ -45,7 +45,8 @@ def test_an_everyday_class_starts_and_its_replicas_agree(kind: type) -> None:
 GAUGES = """
 import functools
 class Gauge:
-    def __init__(self): self.value = 0
+    def __init__(self): self.value = 0; self.children = {}
+    def child(self, name): return self.children.setdefault(name, Gauge())
     def labels(self, *labels, **named): return self
     def set(self, value, tags=None): self.value = value
     def stamp(self, rows, value): rows.append(value)
@@ -205,8 +206,9 @@ def test_a_library_is_recognized_outside_site_packages(load: Load, tmp_path: Pat
     name, module = file.removesuffix(".py").removesuffix("/__init__").replace("/", "."), ModuleType("meters")
     vars(module).update(runpy.run_path(str(tmp_path / file), run_name=name))
     monkeypatch.setitem(sys.modules, name, module)
-    kind = load(desk(f"import sys\nMETRIC = sys.modules[{name!r}].Gauge()", step="METRIC.observe(random.random())")).Desk
-    assert bool(marked(kind)) != is_listed
+    metric = f"import sys\nMETRIC = sys.modules[{name!r}].Gauge()"
+    assert bool(marked(load(desk(metric, step="METRIC.child(n).observe(random.random())")).Desk)) != is_listed
+    assert marked(load(desk(metric, result="METRIC.child(n).value")).Desk)
 
 
 def test_a_logger_in_an_attribute_may_get_a_set_a_hash_or_a_context_variable(load: Load) -> None:

@@ -221,6 +221,12 @@ class LoggedValues:
 
     # ---- Metrics ----
 
+    def is_metric_of_library(self, value: Any) -> bool:
+        """Reports whether a global object has a library's class, and the methods use none of its data."""
+        place = Place(id(value), value)
+        is_seen = not self._objects.is_own(type(value)) and place.key in self._objects.uses
+        return is_seen and self._holds(("metric", place.key), lambda: self._is_never_read(place))
+
     def _is_measurement(self, call: ast.Call, body: Body) -> bool:
         """Recognizes a call on a metric that gets nothing through which it could change the state."""
         places = self._metrics_in(call.func, body)

@@ -119,7 +119,8 @@ class OutsideObjects:
         is_installed = not {"site-packages", "dist-packages"}.isdisjoint(file.split(os.sep))
         return is_installed and not is_ours(module) and not is_application(module, file, self._program.packages)
 
-    def _is_own(self, cls: type) -> bool:
+    def is_own(self, cls: type) -> bool:
+        """Reports whether the application defines a class."""
         module = str(member_of(cls, "__module__"))
         file = member_of(sys.modules.get(module), "__file__")
         if is_ours(module) or (file and module.partition(".")[0] not in self._program.packages and _is_in_record(module, str(file))):
@@ -128,7 +129,7 @@ class OutsideObjects:
 
     def may_raise(self, place: Place, method: str) -> bool:
         """Reports whether an object of the application may refuse a call, as a rate limiter does."""
-        functions = functions_from(type(place.value), [method, "__call__"]) if self._is_own(type(place.value)) else []
+        functions = functions_from(type(place.value), [method, "__call__"]) if self.is_own(type(place.value)) else []
         return any(_RAISE in function.__code__.co_code[::2] for function in functions)
 
     def is_log_call(self, call: ast.Call, body: Body) -> bool:
@@ -144,4 +145,4 @@ class OutsideObjects:
         if name not in _LEVELS or body.callees[call]:
             return False
         classes = [*self.code[2], *map(type, self._state.values()), *(type(place.value) for place in places if place)]
-        return not any(member_of(cls, name) is not None and self._is_own(cls) and not issubclass(cls, logging.Logger) for cls in classes)
+        return not any(member_of(cls, name) is not None and self.is_own(cls) and not issubclass(cls, logging.Logger) for cls in classes)

@@ -20,6 +20,7 @@ from .._functions import is_cached, mangled, member_of, namespace, resolve
 from .._refusals import Finding
 from ._constructors import functions_from, is_set_after_restore, mention, resets, run_after_restore
 from ._inference import Entrance, Program
+from ._logged_values import LoggedValues
 from ._search import CONSTRUCTORS, Body, Search
 
 VALUES_MAX = 10_000  # The search from one attribute ends after so many values.
@@ -61,7 +62,7 @@ class _Uses:
     """What some methods do with the variables outside the state."""
 
     def __init__(self, program: Program, methods: list[Entrance]) -> None:
-        self._types = program.stored
+        self._types, self._logged = program.stored, LoggedValues(program)
         self.changed: dict[_Place, str] = {}  # The values are the names of methods.
         self.read: set[_Place] = set()
         self.used: set[_Place] = set()
@@ -106,7 +107,7 @@ class _Uses:
         if issubclass(type(owner), ModuleType):
             return _variable(f"{namespace(owner, ModuleType).get('__name__')}.{name}", member_of(owner, name))
         if not issubclass(type(owner), type):
-            return _Place(f"{_class_name(type(owner))}.{name} of a global object")
+            return None if self._logged.is_metric_of_library(owner) else _Place(f"{_class_name(type(owner))}.{name} of a global object")
         if isinstance(node.value, ast.Name) and node.value.id in body.variables and not body.takes_class:
             t = next((t for t in self._types.values() if t.cls is owner), None)
             if t is not None and (name in t.keys or name in t.local or is_cached(t.cls, name)):
