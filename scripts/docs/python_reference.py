@@ -15,7 +15,7 @@ Names = dict[str, str]  # It maps the path of a definition to its first public n
 TASKS = {
     "Write a replicated class": "replicated command query part Table from_caller cluster_time log_index after_restore",
     "Change a class": "migration active_version",
-    "Run a server": "serve NodeOptions parse_members TLS node_of Node Leadership Replica Server Config format format_joining",
+    "Run a server": "serve NodeOptions add_flags parse_members TLS node_of Node Leadership Replica Server Config format format_joining",
     "Call a cluster": "connect using Client Consistency Level ReadFrom CallFuture Session",
     "Follow changes": "NotYet changed Feed FeedItem FeedKind decode_call Call",
     "Write a raw state machine": "StateMachine Entry Durable DurableSyncer Versioned Typed Admitter",
