@@ -2,21 +2,21 @@
 package main
 
 import (
+	"bufio"
 	"context"
 	"flag"
 	"fmt"
 	"log"
+	"os"
 	"os/signal"
 	"syscall"
 
 	"github.com/oarlock/oarlock"
 )
 
-type (
-	state   struct{ Counts oarlock.Table[string, int] }
-	command struct{ Word string }
-	result  struct{ Count int }
-)
+type state struct{ Counts oarlock.Table[string, int] }
+type command struct{ Word string }
+type result struct{ Count int }
 
 var words = oarlock.NewModel(&state{}, func(s *state, _ oarlock.Entry, c command) (result, error) {
 	count, _ := s.Counts.Get(c.Word)
@@ -25,26 +25,17 @@ var words = oarlock.NewModel(&state{}, func(s *state, _ oarlock.Entry, c command
 }).Named("words")
 
 func main() {
-	id := flag.Uint64("id", 1, "this server's id")
-	list := flag.String("members", "1@127.0.0.1:4501,2@127.0.0.1:4502,3@127.0.0.1:4503", "all servers")
-	settings := flag.String("settings", "", "the operator's file, for TLS, metrics, a restore and more")
+	run := oarlock.AddFlags(flag.CommandLine, "1@127.0.0.1:4501,2@127.0.0.1:4502,3@127.0.0.1:4503")
 	flag.Parse()
-	members, err := oarlock.ParseMembers(*list)
-	if err != nil {
-		log.Fatal(err)
-	}
 	running, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	defer stop()
-	o := oarlock.Options{Cluster: "words", ID: oarlock.ServerID(*id), Dir: fmt.Sprint("data/", *id), Machine: words.New()}
-	o.SettingsFile = *settings
-	node, err := oarlock.Run(running, o, members...)
+	node, err := run(running, oarlock.Options{Cluster: "words", Machine: words.New()})
 	if err != nil {
 		log.Fatal(err)
 	}
 	go func() {
-		word := ""
-		for n, _ := fmt.Scan(&word); n == 1; n, _ = fmt.Scan(&word) {
-			r, err := words.Propose(running, node, command{Word: word})
+		for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
+			r, err := words.Propose(running, node, command{Word: lines.Text()})
 			fmt.Println(r.Count, err)
 		}
 	}()

@@ -38,6 +38,12 @@ func TestReadmeShowsThisProgram(t *testing.T) {
 	require.Equal(t, string(program), readmeProgram(t), "README.md and examples/words/main.go differ")
 }
 
+func TestReadmeProgramHasAtMost30LinesAfterItsImports(t *testing.T) {
+	_, code, found := strings.Cut(readmeProgram(t), "\n)\n")
+	require.True(t, found, "the program has no imports")
+	require.LessOrEqual(t, len(strings.FieldsFunc(code, func(r rune) bool { return r == '\n' })), 30)
+}
+
 // The test builds the program against this checkout. scripts/readme-test.sh runs the README's commands to install it.
 func TestReadmeProgramBuildsAndSurvivesTheLossOfTheLeader(t *testing.T) {
 	if testing.Short() && os.Getenv("OARLOCK_SLOW_TESTS") == "" {

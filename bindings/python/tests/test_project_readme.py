@@ -12,6 +12,8 @@ from pathlib import Path
 
 from conftest import TIMEOUT, free_ports
 
+import oarlock
+
 PACKAGE = Path(__file__).resolve().parents[1]
 
 
@@ -28,11 +30,12 @@ def test_three_servers_count_together_and_survive_the_loss_of_one(tmp_path: Path
     [program] = re.findall(r"```python\n(.*?)```", page, flags=re.DOTALL)
     port = free_ports(3)
     (tmp_path / "words.py").write_text(re.sub(r":710(\d)", lambda match: f":{port + int(match[1]) - 1}", program))
+    (tmp_path / "settings.toml").write_text('[cluster]\nname = "from-the-file"\n')
     with ExitStack() as stack:
         servers = []
         for server_id in ("1", "2", "3"):
             server = subprocess.Popen(
-                [sys.executable, "-u", "words.py", server_id],
+                [sys.executable, "-u", "words.py", server_id, "--settings", "settings.toml"],
                 cwd=tmp_path,
                 env={**os.environ, "PYTHONPATH": str(PACKAGE)},
                 stdin=subprocess.PIPE,
@@ -42,5 +45,7 @@ def test_three_servers_count_together_and_survive_the_loss_of_one(tmp_path: Path
             servers.append(stack.enter_context(server))
             stack.callback(server.kill)
         assert [count(server) for server in servers] == [b"1\n", b"2\n", b"3\n"]
+        with oarlock.Client(servers=[f"127.0.0.1:{port}"], cluster="from-the-file") as client:
+            assert len(client.members(timeout=TIMEOUT).voters) == 3
         servers[0].kill()
         assert count(servers[1]) == b"4\n"
