@@ -17,19 +17,10 @@ import (
 )
 
 func main() {
-	id := flag.Uint64("id", 1, "this server's id")
-	list := flag.String("members", "1@127.0.0.1:4501,2@127.0.0.1:4502,3@127.0.0.1:4503", "all servers")
-	settings := flag.String("settings", "", "the operator's file, for TLS, metrics, a restore and more")
+	run := oarlock.AddFlags(flag.CommandLine, "1@127.0.0.1:4501,2@127.0.0.1:4502,3@127.0.0.1:4503")
 	address := flag.String("http", "127.0.0.1:8001", "address of the HTTP service")
 	flag.Parse()
-	members, err := oarlock.ParseMembers(*list)
-	if err != nil {
-		log.Fatal(err)
-	}
-	node, err := oarlock.Run(context.Background(), oarlock.Options{
-		Cluster: "seats", ID: oarlock.ServerID(*id), Dir: fmt.Sprint("data/", *id), Machine: seats.New(),
-		SettingsFile: *settings,
-	}, members...)
+	node, err := run(context.Background(), oarlock.Options{Cluster: "seats", Machine: seats.New()})
 	if err != nil {
 		log.Fatal(err)
 	}
