@@ -81,7 +81,7 @@ async def watches(client: oarlock.aio.Client) -> None:
 
 async def timers(client: oarlock.aio.Client) -> None:
     async with oarlock.aio.connect(Leases, client) as leases:
-        assert_type(await leases.renew("job"), float)
+        (await leases.renew("job")).upper()  # error: attr-defined
         leases.timers.stop("job")  # error: attr-defined
 
 
