@@ -15,7 +15,9 @@ import (
 )
 
 type state struct{ Counts oarlock.Table[string, int] }
+
 type command struct{ Word string }
+
 type result struct{ Count int }
 
 var words = oarlock.NewModel(&state{}, func(s *state, _ oarlock.Entry, c command) (result, error) {

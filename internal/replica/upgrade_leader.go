@@ -67,7 +67,7 @@ type upgradeLeaderState struct {
 	doubted   []wire.UpgradeBlocker // see permitBlockers
 	rise      *levelRise            // nil unless every member supports the next level
 
-	comparison programComparison // only for the status and for surveys
+	comparison *programComparison // only for the status and for surveys; may be nil
 }
 
 // isBusy reports whether the leader has scheduled an entry, or waits before it decides.
@@ -473,7 +473,7 @@ func (u *upgrades) status() wire.UpgradeStatus {
 	}
 	if u.isCaughtUpLeader() {
 		programs, complete := u.memberPrograms()
-		s.Blockers = slices.Concat(u.leader.comparison.of(rules, programs).blockers, u.leader.doubted)
+		s.Blockers = slices.Concat(u.compare(rules, programs).blockers, u.leader.doubted)
 		if rules.Held && len(u.leader.doubted) == 0 { // Nothing is due, but the operator must know before ending the hold.
 			isUndoubted := func(p memberProgram) bool { return p.report == nil || !p.report.Stopped }
 			s.Blockers = append(s.Blockers, permitBlockers(slices.DeleteFunc(slices.Clone(programs), isUndoubted))...)

@@ -19,7 +19,7 @@ func (u *upgrades) releaseReport(status *wire.UpgradeStatus) *wire.ReleaseReport
 		return nil
 	}
 	programs, _ := u.memberPrograms()
-	c := u.leader.comparison.of(u.r.applier.Rules(), programs)
+	c := u.compare(u.r.applier.Rules(), programs)
 	if !status.Held && len(c.newPrograms)+len(status.Blockers)+len(status.LevelBlockers) == 0 {
 		return nil
 	}
@@ -46,6 +46,17 @@ type programComparison struct {
 	blockers                 []wire.UpgradeBlocker
 	newPrograms, oldPrograms []raft.ServerID
 	summary                  []string
+}
+
+// compare keeps no comparison for a group without a schema. It is cheap there, and a server may have thousands of such groups.
+func (u *upgrades) compare(active wire.Rules, programs []memberProgram) *programComparison {
+	if len(active.Schema) == 0 {
+		return new(programComparison).of(active, programs)
+	}
+	if u.leader.comparison == nil {
+		u.leader.comparison = new(programComparison)
+	}
+	return u.leader.comparison.of(active, programs)
 }
 
 // of returns the comparison of the given rules and programs. It computes that only if they have changed.
