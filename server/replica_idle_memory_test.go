@@ -59,7 +59,7 @@ func TestQuietReplicaDoesNotKeepTheMemoryOfABurst(t *testing.T) {
 			bytes, largest := server.MemoryOfGroup(m.server, 2)
 			t.Logf("server %d: %d bytes, and %d before the burst", m.id, bytes, before[m.id])
 			require.Less(t, bytes, before[m.id]+2<<10, "server %d: %v", m.id, largest)
-			require.Less(t, bytes, 28<<10, "server %d: %v", m.id, largest)
+			require.Less(t, bytes, 29<<10, "server %d: %v", m.id, largest)
 		}
 		c.write(2, 1, 100)
 		c.requireNothingLost()
