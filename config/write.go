@@ -81,7 +81,9 @@ func (c *Config) Encode(w io.Writer) error {
 		value := formatValue(s.kind, s.field(c))
 		line := key + " = " + tomlLiteral(s.kind, value)
 		copied, wasCopied := c.copied[s.name]
-		explicit := s.name == "log.kind" && c.encodesLogKind() || s.name == "rights.feed" && c.Rights.Feed != nil || c.namesLimit(s.name)
+		isChosenLog := s.name == "log.kind" && c.encodesLogKind()
+		isListedFeed := s.name == "rights.feed" && c.Rights.Feed != nil
+		explicit := isChosenLog || isListedFeed || c.namesLimit(s.name)
 		if value == formatValue(s.kind, s.field(defaults)) && !explicit {
 			line = "# " + line
 		} else if wasCopied && value == copied {

@@ -110,8 +110,11 @@ type subject struct {
 // contains reports whether other is s, or a part of it. The result belongs to its command or query.
 func (s subject) contains(other subject) bool {
 	rest, isBelow := strings.CutPrefix(other.path, s.path)
-	isRelated := s.kind == other.kind || other.kind == "result" && s.kind != "field" && s.kind != "table" || other.kind == "field" && s.kind == "table"
-	return isRelated && isBelow && (rest == "" || strings.ContainsAny(rest[:1], ".[|"))
+	isResultOfCall := other.kind == "result" && s.kind != "field" && s.kind != "table"
+	isFieldOfTable := other.kind == "field" && s.kind == "table"
+	isRelated := s.kind == other.kind || isResultOfCall || isFieldOfTable
+	endsAtAName := rest == "" || strings.ContainsAny(rest[:1], ".[|")
+	return isRelated && isBelow && endsAtAName
 }
 
 // The forms of an item: those of a Python class's methods and errors, and those of a model or of any state.

@@ -68,7 +68,8 @@ func JudgeShards(e ShardEvidence, earlier *ShardVerdict) *ShardVerdict {
 	for _, set := range e.Catalog.Sets {
 		for _, id := range set.Groups {
 			before, r := cmp.Or(earlier, v).Catalog.Record(id), e.Catalog.Record(id)
-			if r.Phase != catalog.Recovering && (before == nil || before.Phase != catalog.Active || r.Phase != catalog.Active) {
+			staysActive := before != nil && before.Phase == catalog.Active && r.Phase == catalog.Active
+			if !staysActive && r.Phase != catalog.Recovering {
 				continue
 			}
 			f := ShardFinding{Leaderless: true, Stopped: true, Notes: []string{r.RecoveryAdvice()}}
@@ -97,7 +98,9 @@ func stayingMembers(before, r *catalog.Record) []catalog.Store {
 func (v *ShardVerdict) confirm(group raft.GroupID, found ShardFinding, earlier *ShardVerdict) ShardFinding {
 	v.seen[group] = found
 	first, judged := cmp.Or(earlier, new(ShardVerdict)).seen[group]
-	if judged && (found.Leader == 0 && first.Leader != 0 || len(found.Notes) > 0 && len(first.Notes) == 0) {
+	hasLostLeader := found.Leader == 0 && first.Leader != 0
+	hasFirstNotes := len(found.Notes) > 0 && len(first.Notes) == 0
+	if judged && (hasLostLeader || hasFirstNotes) {
 		return first
 	}
 	return found
@@ -120,7 +123,8 @@ func (j *shardJudge) examine(group raft.GroupID, members, staying []catalog.Stor
 		f.Leader = verdict.Leader
 	}
 	f.Leaderless = f.Leader == 0 && (len(reports) > 0 || !isMajority(members, j.isHidden))
-	f.Stopped = verdict.rejects || f.Leaderless && (verdict.Leader != 0 || !isMajority(members, j.mayRunUnseen))
+	mayLeadUnseen := func() bool { return verdict.Leader == 0 && isMajority(members, j.mayRunUnseen) }
+	f.Stopped = verdict.rejects || f.Leaderless && !mayLeadUnseen()
 	f.Hidden = f.Leader == 0 && !f.Leaderless
 	for _, m := range staying {
 		judged := Member{Defect: "does not answer", Unknown: true}
@@ -284,7 +288,9 @@ func (v Verdict) WithShards(c ShardCounts) Verdict {
 	default:
 		return v
 	}
-	if level > v.Level || level == LevelDegraded && v.Level == level && !slices.ContainsFunc(v.Groups, func(g GroupVerdict) bool { return g.Tolerates < 1 }) {
+	areBothDegraded := level == LevelDegraded && v.Level == LevelDegraded
+	survivesNoFailure := slices.ContainsFunc(v.Groups, func(g GroupVerdict) bool { return g.Tolerates < 1 })
+	if level > v.Level || areBothDegraded && !survivesNoFailure {
 		v.Level, v.Text, text = level, text, "without the shards: "+v.Text
 	}
 	v.Notes = append(slices.Clone(v.Notes), text)

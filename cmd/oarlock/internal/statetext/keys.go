@@ -115,7 +115,9 @@ func bytesPart(wanted string, size int, takesText bool, text func(s style, part 
 		digits := strings.ReplaceAll(word.text, "-", "")
 		padding := len(digits) % 2
 		first, err := hex.DecodeString(digits + "0"[:padding])
-		if isText := err != nil || digits == "" && word.text != ""; word.isBytes || isText {
+		isOnlyDashes := digits == "" && word.text != ""
+		isHexadecimal := err == nil && !isOnlyDashes
+		if word.isBytes || !isHexadecimal {
 			return span{[]byte(word.text), []byte(word.text)}, len(word.text) <= size && (word.isBytes || takesText)
 		}
 		last := bytes.Clone(first)

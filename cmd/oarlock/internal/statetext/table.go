@@ -160,8 +160,10 @@ func plainPart(word []byte) keyWord {
 		digits, hasDigits := object["hex"]
 		text, hasText := object["text"]
 		data, err := hex.DecodeString(digits)
+		isHexadecimal := hasDigits && err == nil
+		hasEqualText := len(object) == 2 && hasText && text == string(data)
 		switch {
-		case hasDigits && err == nil && (len(object) == 1 || len(object) == 2 && hasText && text == string(data)):
+		case isHexadecimal && (len(object) == 1 || hasEqualText):
 			return keyWord{string(data), true}
 		case hasText && len(object) == 1:
 			return keyWord{text, true}
