@@ -1,6 +1,7 @@
 package apply
 
 import (
+	"bytes"
 	"encoding/json"
 	"fmt"
 	"hash/crc32"
@@ -9,6 +10,8 @@ import (
 	"path/filepath"
 	"sync"
 	"time"
+	"unicode"
+	"unicode/utf8"
 
 	"github.com/oarlock/oarlock/internal/system/workdir"
 	"github.com/oarlock/oarlock/internal/text/smallfile"
@@ -19,7 +22,7 @@ import (
 // command must return the same result as before, unless the program has changed. The checksums of the newest results
 // are kept in a file next to the log. Losing that file only disables the check, so the file is never synced.
 //
-// Results also differ by stray bytes. If snapshots prove that the start was empty, a difference is therefore only
+// Results also differ by stray bytes. If those can explain a difference, and snapshots show an empty start, it is only
 // reported (design/bindings.md#replayed-results).
 type ResultCheck struct {
 	logDir  string // the directory of the log
@@ -27,13 +30,14 @@ type ResultCheck struct {
 	program uint64 // identifies the program's version
 
 	mu       sync.Mutex
-	previous map[uint64]uint32 // the checksums of the previous run, by log index
-	saved    savedResults      // what the next save writes to the file
-	timer    *time.Timer       // triggers the next save; nil if no save is pending
-	stopped  bool              // no further saves happen
-	used     bool              // the state machine has executed an entry or restored a state since Load
-	start    string            // the checksum of this run's snapshot of the unused state; empty if it is unknown
-	hasStart bool              // this run has asked for that snapshot, or can no longer do so
+	previous map[uint64]resultChecksum // the checksums of the previous run, by log index
+	saved    savedResults              // what the next save writes to the file
+	timer    *time.Timer               // triggers the next save; nil if no save is pending
+	stopped  bool                      // no further saves happen
+	used     bool                      // the state machine has executed an entry or restored a state since Load
+	start    string                    // the checksum of this run's snapshot of the unused state; empty if it is unknown
+	hasStart bool                      // this run has asked for that snapshot, or can no longer do so
+	warned   bool                      // this run has reported stray bytes
 }
 
 // savedResults is the content of the file in which a ResultCheck keeps its checksums.
@@ -51,7 +55,21 @@ type savedResults struct {
 type resultChecksum struct {
 	Index uint64 `json:"index"`
 	Sum   uint32 `json:"sum"`
+	// Head is the headChecksum of the result. It is set only in a run whose start has a snapshot.
+	Head uint32 `json:"head,omitempty"`
 }
+
+// headChecksum covers what stray bytes cannot change: a result's length, and all of a text. Of anything else it covers the
+// first byte, because padding follows a field.
+func headChecksum(result []byte) uint32 {
+	head := bytes.TrimSuffix(result, []byte{0})
+	if bytes.ContainsFunc(head, isBinary) {
+		head = result[:1]
+	}
+	return crc32.Update(uint32(len(result)), castagnoli, head)
+}
+
+func isBinary(r rune) bool { return r == utf8.RuneError || unicode.IsControl(r) && !unicode.IsSpace(r) }
 
 const (
 	savedResultsMax = 256
@@ -83,8 +101,8 @@ func (c *ResultCheck) Load() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.stopSaving()
-	c.previous, c.saved, c.timer, c.used = make(map[uint64]uint32), savedResults{}, nil, false
-	c.start, c.hasStart = "", false
+	c.previous, c.saved, c.timer, c.used = make(map[uint64]resultChecksum), savedResults{}, nil, false
+	c.start, c.hasStart, c.warned = "", false, false
 	identity, err := smallfile.Read(filepath.Join(c.logDir, "identity"), resultsFileBytesMax)
 	if c.stopped = err != nil; c.stopped {
 		return
@@ -95,7 +113,7 @@ func (c *ResultCheck) Load() {
 		c.saved = savedResults{Store: store, Program: c.program}
 	}
 	for _, r := range c.saved.Results {
-		c.previous[r.Index] = r.Sum
+		c.previous[r.Index] = r
 	}
 }
 
@@ -179,17 +197,22 @@ func (c *ResultCheck) startedEmpty() bool {
 const strayBytesAdvice = "in C, clear a struct with memset before you fill it, because its padding and the rest of its arrays have stray bytes"
 
 // Compare records the results of a batch. If a result differs from that of the previous run, it returns an error, or a
-// warning if the state machine has started empty. A run has at most one warning.
+// warning if stray bytes are the likely cause. A run has at most one warning.
 func (c *ResultCheck) Compare(entries []statemachine.Entry, results [][]byte) (warning string, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.used = true
 	for i := range entries {
 		index, sum := entries[i].Index, crc32.Checksum(results[i], castagnoli)
-		switch was, known := c.previous[index]; {
-		case !known || was == sum:
-		case c.startedEmpty():
-			c.previous = nil
+		current := resultChecksum{Index: index, Sum: sum}
+		if c.start != "" {
+			current.Head = headChecksum(results[i])
+		}
+		was, known := c.previous[index]
+		switch mayBeStray := was.Head == current.Head && c.startedEmpty(); {
+		case !known, was.Sum == sum, mayBeStray && c.warned:
+		case mayBeStray:
+			c.warned = true
 			warning = fmt.Sprintf("entry %d has a different result than before the restart, although both runs began with equal snapshots: "+
 				"make results depend only on the commands, and snapshots contain the whole state; %s", index, strayBytesAdvice)
 		default:
@@ -202,7 +225,7 @@ func (c *ResultCheck) Compare(entries []statemachine.Entry, results [][]byte) (w
 				index, strayBytesAdvice, c.path())
 		}
 		if n := len(c.saved.Results); n == 0 || c.saved.Results[n-1].Index < index {
-			c.saved.Results = append(c.saved.Results, resultChecksum{index, sum})
+			c.saved.Results = append(c.saved.Results, current)
 		}
 	}
 	if over := len(c.saved.Results) - savedResultsMax; over > 0 {

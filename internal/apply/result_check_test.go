@@ -1,9 +1,11 @@
 package apply
 
 import (
+	"encoding/binary"
 	"fmt"
 	"hash/crc32"
 	"io"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"strings"
@@ -11,6 +13,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
@@ -112,11 +115,11 @@ func TestResultCheckOnlyWarnsIfSnapshotsProveAnEmptyStart(t *testing.T) {
 				}
 				return check.Compare([]statemachine.Entry{{Index: 3}}, [][]byte{[]byte(result)})
 			}
-			warning, err := run(c.first, "a")
+			warning, err := run(c.first, "\x01a")
 			require.NoError(t, err)
 			require.Empty(t, warning)
 			for range 2 {
-				warning, err = run(c.again, "b")
+				warning, err = run(c.again, "\x01b")
 				if c.isProved {
 					require.NoError(t, err)
 					require.Contains(t, warning, "padding")
@@ -125,5 +128,54 @@ func TestResultCheckOnlyWarnsIfSnapshotsProveAnEmptyStart(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// The snapshots of both runs are equal, but leave out a counter, which the second run may have kept.
+func TestResultCheckTellsStrayBytesFromACounterThatSnapshotsLeaveOut(t *testing.T) {
+	random := rand.New(rand.NewPCG(testcluster.Seed(t), 0))
+	stray := func(count int) []byte {
+		return binary.LittleEndian.AppendUint64(nil, random.Uint64())[:count]
+	}
+	forms := []struct {
+		result   func(counter uint32) []byte
+		hasStray bool
+	}{
+		{func(n uint32) []byte { return fmt.Appendf(nil, "the total is %d\n", n) }, false},
+		{func(n uint32) []byte { return fmt.Appendf(nil, "größe %d\x00", n) }, false},
+		{func(n uint32) []byte { return make([]byte, n) }, false},
+		{func(n uint32) []byte { return append(binary.LittleEndian.AppendUint32(nil, n), stray(4)...) }, true},
+		{func(n uint32) []byte { return append(append([]byte{byte(n % 8)}, stray(3)...), 5, 0, 0, 0) }, true},
+		{func(n uint32) []byte { return append(fmt.Appendf(nil, "%d left\x00", n%10), stray(8)...) }, true},
+	}
+	for range 60 {
+		dir, form := t.TempDir(), forms[random.IntN(len(forms))]
+		require.NoError(t, os.WriteFile(filepath.Join(dir, "identity"), []byte("one"), 0o600))
+		first, kept := random.Uint32N(1000), random.Uint32N(2)*(1+random.Uint32N(7))
+		run := func(counter uint32) (warnings int, err error) {
+			check := NewResultCheck(dir, 7)
+			check.Load()
+			defer check.Close()
+			for _, text := range []string{"empty", "used"} {
+				_, err := check.Watch(textSnapshot{strings.NewReader(text)}, check.TakeStart()).WriteTo(io.Discard)
+				require.NoError(t, err)
+			}
+			// Only the last result shows the counter, so an earlier warning must not end the check.
+			for index, result := range [][]byte{form.result(0), form.result(0), form.result(counter)} {
+				warning, err := check.Compare([]statemachine.Entry{{Index: uint64(index + 1)}}, [][]byte{result})
+				if err != nil {
+					return warnings, err
+				}
+				if warning != "" {
+					warnings++
+				}
+			}
+			return warnings, nil
+		}
+		_, err := run(first)
+		require.NoError(t, err)
+		warnings, err := run(first + kept)
+		require.Equal(t, kept != 0, err != nil, "%q: %v", form.result(first), err)
+		require.Equal(t, form.hasStray, warnings == 1)
 	}
 }
