@@ -97,6 +97,7 @@ func (s service) inBackground(of span) func() []batch {
 		}
 	}()
 	require.True(s.t, (<-arrived).Exact)
+	synctest.Wait() // The reader's next request must not race with the test's first write.
 	return func() (batches []batch) {
 		time.Sleep(10 * time.Millisecond)
 		synctest.Wait()
