@@ -260,7 +260,7 @@ func (h *answerHold) receive(m *raft.Message, body []byte) error {
 		return err
 	}
 	p := h.find(SenderOf(m))
-	if p == nil {
+	if p == nil || !r.seals.isInLog() { // A server of 0.11.0 would answer each cancellation with another notice.
 		return nil
 	}
 	p.next, p.isSure, p.askedTerm = outcomes.Next, outcomes.IsSure, max(p.askedTerm, 1) // A cancellation may have been lost.
@@ -363,7 +363,8 @@ func (h *answerHold) judge(now time.Duration, answer *withheldAnswer) (maySend b
 		return true
 	}
 	outcomes, kind, waits := h.count(now, answer)
-	switch isCautious := h.countBuilds() > 2 && r.hasCheapHash() && h.gaveUpIn != r.term; {
+	mayVanish := h.countBuilds() > 2 || outcomes.MayAnswer() && h.lacksOtherBuild(outcomes)
+	switch isCautious := mayVanish && r.hasCheapHash() && h.gaveUpIn != r.term; {
 	case isCautious:
 		kind = max(kind, disputeCaution)
 	case outcomes.MayAnswer():
@@ -376,6 +377,19 @@ func (h *answerHold) judge(now time.Duration, answer *withheldAnswer) (maySend b
 	h.dispute = kind
 	r.seals.await(entry, func() bool { return r.seals.own.Proven >= entry || r.quarantine.findings.Split != 0 }, func() { h.endDispute(entry) })
 	return false
+}
+
+// lacksOtherBuild reports whether only a minority has an outcome, because members with another build are stopped or behind. One that
+// is down does not count, or its death would slow all later writes.
+func (h *answerHold) lacksOtherBuild(o seal.Outcomes) bool {
+	r := h.r
+	if isMajority := 2*o.Voters > len(r.membership.Voters); isMajority {
+		return false
+	}
+	return slices.ContainsFunc(h.peers, func(p outcomePeer) bool {
+		isLeftOut := p.isBehind && h.isInReach(p.member)
+		return isLeftOut && p.build != 0 && p.build != r.checks.build
+	})
 }
 
 // count compares an answer with the peers' outcomes. It also returns the worst difference, and whether a missing outcome may help.

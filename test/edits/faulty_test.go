@@ -598,6 +598,25 @@ func TestTheLastServerOfARolloutIsNotOutvotedByTheFaultyRelease(t *testing.T) {
 	})
 }
 
+// The rollout ignores that server 2 has stopped. So only the leader executes the last payment before it is killed.
+func TestAnAnswerThatOnlyThePreviousProgramHasConfirmedOutlastsItsLastServer(t *testing.T) {
+	withLedger(t, 3, faultyLedgers[0], func(t *testing.T, o *ledgerRollout) {
+		o.transferTo(1)
+		o.restart(2, false, true)
+		o.awaitComparison(2)
+		o.mustPay(true)
+		time.Sleep(checkTime)
+		require.True(t, o.isStopped(2))
+		o.stop(3, false)
+		o.mustPay(true)
+		o.restart(1, true, true)
+		o.start(3, true)
+		time.Sleep(checkTime)
+		o.requireNoWrongAnswer(true, false)
+		require.False(t, o.goBack(), "going back needs no repair")
+	})
+}
+
 // hashless is a machine whose state cannot be hashed.
 type hashless struct{ layer }
 

@@ -86,21 +86,32 @@ class Rollout:
     def deploy(self, release: type, with_orders: bool = True) -> None:
         """Restarts or kills the servers in a random order, whatever they report."""
         self.cluster.set_machine(lambda: oarlock.Replica(release))
-        for server in self.rng.sample(self.cluster.servers, len(self.cluster.servers)):
+        order = self.rng.sample(self.cluster.servers, len(self.cluster.servers))
+        for server in order:
             if with_orders:
                 self.place()
+            if server == order[-1]:
+                self.await_comparisons()
             self.rng.choice([self.cluster.stop, self.cluster.crash])(server)
             self.cluster.start(server)
+
+    def await_comparisons(self) -> None:
+        """An order that only the last server of a release has executed is in the tail (design/upgrades.md#limits)."""
+        last = max(group["commit"] for group in self.groups())
+        wait_until(lambda: all(group["applied"] >= last and not group["checks"]["replay_pending"] for group in self.groups()))
+
+    def groups(self) -> list[dict[str, Any]]:
+        return [status["groups"][0] for status in self.statuses()]
 
     def statuses(self) -> list[dict[str, Any]]:
         return [self.cluster.server(server).status() for server in self.cluster.servers]
 
     def is_stopped(self) -> bool:
         """Reports whether `oarlock member wait` would fail, with the advice to go back."""
-        return any("start the previous program" in status["groups"][0]["checks"].get("replay_differs", "") for status in self.statuses())
+        return any("start the previous program" in group["checks"].get("replay_differs", "") for group in self.groups())
 
     def active_items(self) -> int:
-        return min(int(status["groups"][0]["upgrade"]["schema_items"]) for status in self.statuses())
+        return min(int(group["upgrade"]["schema_items"]) for group in self.groups())
 
     def is_index_active(self) -> bool:
         """Asks the servers, because all tables of a machine look active until its server has restored it."""
