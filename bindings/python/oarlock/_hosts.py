@@ -38,6 +38,10 @@ def _open_calls() -> list[_Call]:
     return [_Call((host, call[0]), _OLD_LEVEL if call[1] < LEVEL_RELOAD else LEVEL_UNKNOWN) for host, call in calls if call]
 
 
+def has_open_call() -> bool:
+    return bool(_open_calls())
+
+
 def _level_of(calls: list[_Call]) -> int:
     """If the calls differ, the highest level wins, so that no entry of level 3 ever gets older rules."""
     return max((call.level for call in calls), default=LEVEL_UNKNOWN)

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, NamedTuple, Optional
 
-from ._hosts import Host, hosts, level_on_other_thread
+from ._hosts import Host, hosts, has_open_call, level_on_other_thread
 from ._levels import LEVEL_TABLE_ADVICE, RULES, LevelRules, wrapped_rules
 
 
@@ -45,8 +45,8 @@ class _Running(threading.local):
     @property
     def keeps_old_texts(self) -> bool:
         """Whether an error of a table may become part of a replicated result from below LEVEL_TABLE_ADVICE."""
-        if self.group is None:
-            return self.host_level is not None and self.host_level < LEVEL_TABLE_ADVICE
+        if self.group is None:  # Another thread stays below that level while a state machine may wait for it.
+            return has_open_call() if self.host_level is None else self.host_level < LEVEL_TABLE_ADVICE
         is_query = self.now is not None and self.now[1] == 0
         return self.group.announced_level < LEVEL_TABLE_ADVICE and not is_query
 

@@ -184,6 +184,14 @@ def test_a_plain_object_has_old_rules_only_if_all_open_calls_have_them():
     assert not keeps_row()
 
 
+@pytest.mark.parametrize("level", [2, 3, 4])
+def test_an_error_on_another_thread_keeps_its_released_text_while_a_call_may_return_it(level):
+    table = oarlock.Table({"k1": 1})
+    with open_call(Host(), level):
+        pytest.raises(TypeError, lambda: list(table.range(prefix="k"))).match("and not str$")
+    pytest.raises(TypeError, lambda: list(table.range(prefix="k"))).match("pass it as starts_with$")
+
+
 def test_another_thread_stays_at_level_3_in_a_server_whatever_level_is_the_newest(monkeypatch):
     def levels():
         return _hosts.level_on_other_thread(), _hosts.GroupFinder().level_of_entry(1, 1)
