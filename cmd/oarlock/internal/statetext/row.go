@@ -18,7 +18,6 @@ type rowWriter struct {
 	line    []byte
 	depth   int
 	style   style
-	isInKey bool
 	// isPython means that maps have an order, and that one extension holds big integers. In Go, that extension belongs to
 	// the application.
 	isPython bool
@@ -106,13 +105,13 @@ func (w *rowWriter) mapEntries(length int, value func() error) error {
 // entry adds the next key of a map, and then its value.
 func (w *rowWriter) entry(value func() error) error {
 	// Quoting doubles the backslashes of a key, so the keys of maps inside it must not be quoted too.
-	start, quotes := len(w.line), w.style.isJSON && !w.isInKey
+	start, quotes := len(w.line), w.style.isJSON && !w.style.isInKey
 	if quotes {
-		w.isInKey = true
+		w.style.isInKey = true
 	}
 	err := w.untyped()
 	if quotes {
-		w.isInKey = false
+		w.style.isInKey = false
 		w.line = append(w.line[:start], jsonName(string(w.line[start:]))...)
 	}
 	if err != nil {

@@ -12,7 +12,10 @@ import (
 )
 
 // A style is the notation of keys and rows: that of a saved state's text, or JSON.
-type style struct{ isJSON bool }
+type style struct {
+	isJSON  bool
+	isInKey bool // the value is a part of a map's key, which scripts look up by its exact JSON
+}
 
 var jsonStyle = style{isJSON: true}
 
@@ -31,7 +34,7 @@ func (s style) bytes(data []byte) string {
 	switch {
 	case !s.isJSON:
 		return "b" + stringText(data)
-	case isPlainText(data): // The text lets grep find the row.
+	case isPlainText(data) && !s.isInKey: // The text lets grep find the row.
 		return fmt.Sprintf(`{"hex": "%x", "text": %s}`, data, quoteJSON(string(data)))
 	}
 	return fmt.Sprintf(`{"hex": "%x"}`, data)

@@ -74,6 +74,9 @@ func expectedJSON(v reflect.Value) string {
 	case reflect.Map:
 		for key, value := range v.Seq2() {
 			name := expectedJSON(key)
+			if bytes, isBytes := key.Interface().([2]byte); isBytes {
+				name = fmt.Sprintf(`{"hex": "%x"}`, bytes)
+			}
 			if name[0] != '"' {
 				name = marshal(name)
 			}
@@ -188,6 +191,17 @@ func TestRowsAndTextsHaveTheNamesOfFields(t *testing.T) {
 	text, err := textOf(snapshotOf(t, machine), machine.(statemachine.Typed).Schema()...)
 	require.NoError(t, err)
 	require.Contains(t, text, `state["Cards"][1] = &{"name": "ada\u009b", "age": &-3, "lines": [{}, {"done": &true}], "by_name": {"a": {"text": "x"}}, `)
+}
+
+func TestBytesInAKeyOfAMapHaveOnlyTheirDigits(t *testing.T) {
+	type state struct {
+		Rows oarlock.Table[int, map[[2]byte][]byte]
+	}
+	machine := oarlock.ModelOf(new(state)).NewWith(func(s *state) { s.Rows.Put(1, map[[2]byte][]byte{{'h', 'i'}: []byte("hi")}) })
+	table, page := readPage(t, machine, wire.RowsRequest{Table: "Rows", Limit: 1})
+	row, err := table.RowJSON(page.Rows[0])
+	require.NoError(t, err)
+	require.JSONEq(t, `{"{\"hex\": \"6869\"}": {"hex": "6869", "text": "hi"}}`, row)
 }
 
 func TestRandomRecursiveRowsComeBackAsTheyWereStored(t *testing.T) {
