@@ -7,6 +7,7 @@
 #   sh scripts/python.sh [PYTEST-FLAG...]          everything
 #   sh scripts/python.sh short|slow|builds [TEST]  one part of scripts/test.sh, or only one of its tests
 #   sh scripts/python.sh static [TEST]             the part of scripts/check.sh, which needs no library
+#   sh scripts/python.sh generate                  writes the ctypes declarations, after a change to oarlock.h
 #   sh scripts/python.sh venv [short]              only creates the environment, or what the short part needs of it
 cd "$(dirname "$0")/.." || exit 1
 python=${PYTHON:-python3}
@@ -18,6 +19,7 @@ for_short="pytest==8.4.2 pytest-xdist==3.8.0 attrs==26.1.0"
 for_short="$for_short pydantic==2.12.5;python_version<'3.15' pydantic==2.14.3;python_version>='3.15'"
 wanted="hypothesis==6.141.1 mypy==1.18.2 setuptools==80.9.0 gunicorn==23.0.0 fastapi==0.128.0 uvicorn==0.39.0 httpx==0.28.1"
 wanted="$wanted ruff==0.17.5" # only for scripts/lint.sh
+wanted="$wanted pycparser==2.23" # only for scripts/python_header.py
 wanted="$wanted griffe==1.14.0" # only for scripts/docs.sh
 wanted="$wanted pysyncobj==0.3.17" # only for bench/bindings
 missing=0
@@ -29,7 +31,7 @@ need() { # need WHAT HOW
 
 command -v "$python" >/dev/null 2>&1 || need "$python" "Debian: apt install python3 python3-venv; or set PYTHON"
 command -v gcc >/dev/null 2>&1 || need gcc "A test compiles the header. Debian: apt install gcc"
-if [ "$1" != venv ] && [ "$1" != static ]; then
+if [ "$1" != venv ] && [ "$1" != static ] && [ "$1" != generate ]; then
 	[ -f "$library" ] || need "$library" "make lib"
 	[ -f build/bin/oarlock ] || need build/bin/oarlock "make lib"
 fi
@@ -55,6 +57,7 @@ if [ "$1" != short ] && [ "$*" != "venv short" ] && [ ! -f "$venv/complete" ]; t
 fi
 
 [ "$1" = venv ] && exit 0
+[ "$1" = generate ] && exec "$venv/bin/python" scripts/python_header.py
 
 # The tests start a hundred interpreters, and without cached bytecode each would compile all its imports. The caches of
 # bytecode and types are kept outside the source tree.

@@ -71,7 +71,7 @@ bindings() {
 	! touches "$c" || phase "C: the short tests" sh scripts/c.sh short
 	! touches "$c|bindings/cpp" || phase "C++: the tests" sh scripts/c.sh cpp
 	! touches "$c|bindings/python" || phase "Python: the short tests" sh scripts/python.sh short
-	! touches "$c|bindings/python" || phase "types, imports and prototypes of Python" sh scripts/python.sh static
+	! touches "$c|bindings/python" || phase "types, imports and declarations of Python" sh scripts/python.sh static
 }
 
 again="make quick"

@@ -8,7 +8,7 @@ from typing import Optional, TypeVar
 from ._blocking import INTERVAL_NANOS, forbid_on_machine_thread, to_nanoseconds
 from ._calls import Caller, OrderFuture, completer
 from ._errors import Error, Failure, error_from_failure
-from ._ffi import _abi, _abi_admin
+from ._ffi import _abi, _header
 from ._members import (
     AdminRequest,
     Change,
@@ -49,39 +49,39 @@ class AdminCaller(Caller):
         server does not catch up; the group then keeps its previous members. If the leader cannot start the change yet,
         the call raises Busy if made on a Server, and waits if made on a Client.
         """
-        return self._request(admin_request(_abi_admin.ORDER_CHANGE, changes, expected=expected, forced=forced), decode_membership, timeout)
+        return self._request(admin_request(_header.ORDER_CHANGE, changes, expected=expected, forced=forced), decode_membership, timeout)
 
     def change_membership_future(
         self, changes: Iterable[Change], timeout: Optional[float] = None, *, expected: Optional[int] = None, forced: bool = False
     ) -> OrderFuture:
         """Like ``change_membership``, but returns a future, whose result is a Membership."""
-        return self._request_future(admin_request(_abi_admin.ORDER_CHANGE, changes, expected=expected, forced=forced), decode_membership, timeout)
+        return self._request_future(admin_request(_header.ORDER_CHANGE, changes, expected=expected, forced=forced), decode_membership, timeout)
 
     def cancel_membership_change(self, timeout: Optional[float] = None) -> Membership:
         """Cancels the membership change in progress. This is possible only while new servers are catching up. Does
         nothing if no change is in progress."""
-        return self._request(admin_request(_abi_admin.ORDER_CHANGE, cancel=True), decode_membership, timeout)
+        return self._request(admin_request(_header.ORDER_CHANGE, cancel=True), decode_membership, timeout)
 
     def plan_membership(
         self, changes: Iterable[Change], timeout: Optional[float] = None, *, expected: Optional[int] = None, forced: bool = False
     ) -> MembershipPlan:
         """Performs a dry run of ``change_membership`` and returns the plan. If the leader would refuse the change, the
         plan's ``refused`` attribute gives the reason."""
-        return self._request(admin_request(_abi_admin.ORDER_PLAN, changes, expected=expected, forced=forced), decode_plan, timeout)
+        return self._request(admin_request(_header.ORDER_PLAN, changes, expected=expected, forced=forced), decode_plan, timeout)
 
     def plan_membership_future(
         self, changes: Iterable[Change], timeout: Optional[float] = None, *, expected: Optional[int] = None, forced: bool = False
     ) -> OrderFuture:
         """Like ``plan_membership``, but returns a future, whose result is a MembershipPlan."""
-        return self._request_future(admin_request(_abi_admin.ORDER_PLAN, changes, expected=expected, forced=forced), decode_plan, timeout)
+        return self._request_future(admin_request(_header.ORDER_PLAN, changes, expected=expected, forced=forced), decode_plan, timeout)
 
     def members(self, timeout: Optional[float] = None) -> Membership:
         """Returns the committed membership, using a linearizable read."""
-        return self._request(admin_request(_abi_admin.ORDER_MEMBERS), decode_membership, timeout)
+        return self._request(admin_request(_header.ORDER_MEMBERS), decode_membership, timeout)
 
     def members_future(self, timeout: Optional[float] = None) -> OrderFuture:
         """Like ``members``, but returns a future, whose result is a Membership."""
-        return self._request_future(admin_request(_abi_admin.ORDER_MEMBERS), decode_membership, timeout)
+        return self._request_future(admin_request(_header.ORDER_MEMBERS), decode_membership, timeout)
 
     def add_voter(self, member: Member, timeout: Optional[float] = None) -> Membership:
         """Adds a server, which becomes a voter once it has caught up. Start the server first. If it starts from a
@@ -116,19 +116,19 @@ class AdminCaller(Caller):
         """Transfers leadership to the voter ``to``, or to the most suitable other voter if ``to`` is 0. Returns once
         the old leader has stepped down. Proposals made during the transfer are delayed, not lost. If the call raises
         TransferFailed, TransferTarget or TransferOpen, the leader has not changed."""
-        self._request(admin_request(_abi_admin.ORDER_TRANSFER, to=to), _decode_nothing, timeout)
+        self._request(admin_request(_header.ORDER_TRANSFER, to=to), _decode_nothing, timeout)
 
     def transfer_leadership_future(self, to: int = 0, timeout: Optional[float] = None) -> OrderFuture:
         """Like ``transfer_leadership``, but returns a future, whose result is None."""
-        return self._request_future(admin_request(_abi_admin.ORDER_TRANSFER, to=to), _decode_nothing, timeout)
+        return self._request_future(admin_request(_header.ORDER_TRANSFER, to=to), _decode_nothing, timeout)
 
     def step_down(self, timeout: Optional[float] = None) -> None:
         """Makes the leader step down, even if no other server can take over."""
-        self._request(admin_request(_abi_admin.ORDER_STEP_DOWN), _decode_nothing, timeout)
+        self._request(admin_request(_header.ORDER_STEP_DOWN), _decode_nothing, timeout)
 
     def step_down_future(self, timeout: Optional[float] = None) -> OrderFuture:
         """Like ``step_down``, but returns a future, whose result is None."""
-        return self._request_future(admin_request(_abi_admin.ORDER_STEP_DOWN), _decode_nothing, timeout)
+        return self._request_future(admin_request(_header.ORDER_STEP_DOWN), _decode_nothing, timeout)
 
     def _request(self, request: AdminRequest, decode: Callable[[bytes], T], timeout: Optional[float]) -> T:
         forbid_on_machine_thread("waiting for a membership or leadership request")

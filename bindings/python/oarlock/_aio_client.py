@@ -19,7 +19,7 @@ from ._calls import query_options
 from ._config import Path
 from ._consistency import Consistency
 from ._errors import Closed, Error, TimeoutError, UnknownOutcome, UsageError
-from ._ffi import _abi, _abi_node
+from ._ffi import _abi, _header
 from ._ffi._abi_queue import Completion, CompletionReader, length_array
 from ._members import Change, Member, Membership, MembershipPlan, Profile
 from ._operate import CheckResult, UpgradeAction, UpgradeStatus
@@ -222,7 +222,7 @@ class Client:
         return await batch.add(as_bytes(command, "a command"), future), future.index
 
     def _new_proposal_batch(self, queue: _LoopQueue, timeout: Optional[float]) -> _Batch:
-        options = None if timeout is None else _abi.ProposeOptions(timeout=max(1, to_nanoseconds(timeout)))
+        options = None if timeout is None else _header.ProposeOptions(timeout=max(1, to_nanoseconds(timeout)))
         batch = _Batch(queue, self._handle, _abi.library().client_propose_batch, options)
         _cache_batch(self._proposals, timeout, batch)
         return batch
@@ -502,11 +502,11 @@ class Node(Client):
         while True:
             await wait_readable(connection.fileno(), deadline - time.monotonic())
             readable = _shared_port.is_readable(connection, 0)
-            owner = _shared_port.peek_owner(connection) if readable else _abi_node.OWNER_UNDECIDED
-            if owner == _abi_node.OWNER_OARLOCK:
+            owner = _shared_port.peek_owner(connection) if readable else _header.OWNER_UNDECIDED
+            if owner == _header.OWNER_OARLOCK:
                 self.server.accept(connection)
                 return True
-            if owner == _abi_node.OWNER_APPLICATION or time.monotonic() >= deadline:
+            if owner == _header.OWNER_APPLICATION or time.monotonic() >= deadline:
                 return False
             await asyncio.sleep(_shared_port.PEEK_AGAIN_SECONDS)
 

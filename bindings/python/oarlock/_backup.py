@@ -7,8 +7,7 @@ from typing import Any, NamedTuple, Union
 
 from ._config import Config, Path, as_config, path_bytes
 from ._errors import UsageError
-from ._ffi import _abi
-from ._ffi._abi_backup import RESTORE_PARTIAL, InfoStruct, RestoreOptions
+from ._ffi import _abi, _header
 
 EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
 MICROSECOND = timedelta(microseconds=1)
@@ -29,17 +28,17 @@ class BackupInfo(NamedTuple):
 
 def call_for_backup_info(function: Any, *arguments: Any) -> BackupInfo:
     """Calls a C function that outputs backup metadata, and returns the metadata."""
-    info = InfoStruct()
+    info = _header.BackupInfo()
     _abi.check(function(*arguments, _abi.byref(info)))
     return BackupInfo(info.server, info.first_index, info.last_index, EPOCH + info.taken // 1000 * MICROSECOND)
 
 
-def _restore_options(until: Union[int, datetime, None]) -> RestoreOptions:
+def _restore_options(until: Union[int, datetime, None]) -> _header.RestoreOptions:
     """Converts ``until`` to restore options. Rejects values that convert to 0, which the library treats as no limit."""
     if until is None:
-        return RestoreOptions()
+        return _header.RestoreOptions()
     if isinstance(until, int) and not isinstance(until, bool):
-        return RestoreOptions(until_index=_abi.checked_int(until, "until", 1))
+        return _header.RestoreOptions(until_index=_abi.checked_int(until, "until", 1))
     if not isinstance(until, datetime):
         raise TypeError(f"until must be a log index (int) or a datetime, not {type(until).__name__}")
     if until.utcoffset() is None:
@@ -47,7 +46,7 @@ def _restore_options(until: Union[int, datetime, None]) -> RestoreOptions:
     nanos = (until - EPOCH) // MICROSECOND * 1000
     if not 0 < nanos < 2**63:
         raise UsageError(f"until is {until}: no backup contains the state at that time")
-    return RestoreOptions(until_time=nanos)
+    return _header.RestoreOptions(until_time=nanos)
 
 
 def restore(
@@ -65,5 +64,5 @@ def restore(
     """
     loaded, member = as_config(config), _abi.checked_int(server_id, "server_id")
     options = _restore_options(until)
-    options.flags = RESTORE_PARTIAL if partial else 0
+    options.flags = _header.RESTORE_PARTIAL if partial else 0
     return call_for_backup_info(_abi.library().server_restore_with, loaded.handle, member, options, path_bytes(backup))

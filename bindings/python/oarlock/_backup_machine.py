@@ -10,8 +10,7 @@ from ._blocking import forbid_on_machine_thread, machine_threads
 from ._callbacks import Callbacks
 from ._config import Path, path_bytes
 from ._errors import Error
-from ._ffi import _abi
-from ._ffi._abi_backup import SourceStruct
+from ._ffi import _abi, _header
 from ._levels import LEVEL_MAX
 from ._machine import StateMachine, declaration, pull_flags
 from ._replica import Replica
@@ -43,10 +42,10 @@ def backup_machine(
     forbid_on_machine_thread("making a backup")
     _lifecycle.forbid_after_fork()
     flags, callbacks = pull_flags(machine), Callbacks()
-    if flags & _abi.PULL_NO_SNAPSHOTS:
+    if flags & _header.PULL_NO_SNAPSHOTS:
         raise TypeError(f"{type(machine).__name__} takes no snapshots, but a backup needs one: implement snapshot and restore")
     vtable = callbacks.vtable(flags, declaration(machine))
-    source = SourceStruct(machine=_abi.addressof(vtable), machine_user_data=callbacks.add(machine), index=index, version=version, level=level)
+    source = _header.BackupSource(machine=_abi.addressof(vtable), machine_user_data=callbacks.add(machine), index=index, version=version, level=level)
     source.application = _abi.checked_text(application or getattr(machine, "_replicated_name", ""), "application")
     source.application_version = _abi.checked_text(application_version, "application_version")
     machine_threads.add(threading.get_ident())

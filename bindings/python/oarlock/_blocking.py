@@ -13,7 +13,7 @@ from concurrent.futures import Future
 from typing import Optional, TypeVar, Union
 
 from ._errors import UsageError, WouldDeadlock
-from ._ffi import _abi
+from ._ffi import _header
 from ._locks import new_future
 from ._status import Status
 
@@ -55,7 +55,7 @@ def require_system_threads(what: str) -> None:
 def to_nanoseconds(timeout: Optional[float]) -> int:
     """Converts a timeout from seconds to nanoseconds. None means no timeout."""
     if timeout is None:
-        return _abi.FOREVER
+        return _header.FOREVER
     if not timeout >= 0:  # The negated comparison also rejects NaN.
         raise UsageError(f"a timeout of {timeout} seconds is invalid: it must be 0 or more, or None to wait forever")
     return math.ceil(timeout * 1e9) if timeout < 2**32 else 2**62

@@ -12,7 +12,7 @@ from typing import Any, Optional, cast
 
 from ._errors import Error, StateMachineError
 from ._failures import MACHINE_FAILURES
-from ._ffi import _abi, _abi_testing
+from ._ffi import _abi, _header, _inputs
 from ._machine import Admitter, Declaration, Durable, DurableSyncer, Entry, StateMachine, Typed, Versioned, announce_schema
 from ._status import Status
 from ._topics import NotYet, collecting
@@ -56,29 +56,29 @@ class Callbacks:
         self._machines[number] = machine
         return number
 
-    def vtable(self, flags: int, declared: Declaration) -> _abi_testing.Vtable:
+    def vtable(self, flags: int, declared: Declaration) -> _header.StateMachine:
         """Returns the oar_state_machine for state machines with these pull flags, versions and schema."""
         callbacks: dict[str, Callable[..., Any]] = {
             "apply": self._apply, "query": self._query, "snapshot_prepare": self._prepare_snapshot,
             "snapshot_write": self._write_snapshot, "snapshot_release": self._release_snapshot, "restore": self._restore, "destroy": self._destroy,
         }  # fmt: skip
-        if flags & _abi.PULL_SCHEDULED:
+        if flags & _header.PULL_SCHEDULED:
             callbacks.update(next_due=self._next_due, expire=self._expire)
-        if flags & _abi.PULL_STATE_HASH:
+        if flags & _header.PULL_STATE_HASH:
             callbacks["state_hash"] = self._state_hash
-        if flags & _abi.PULL_ADMIT:
+        if flags & _header.PULL_ADMIT:
             callbacks["admit"] = self._admit
-        if flags & _abi.PULL_INSPECT:
+        if flags & _header.PULL_INSPECT:
             callbacks["inspect"] = self._inspect
         if declared.version_max:
             callbacks.update(set_version=self._set_version, migrate=self._migrate)
         if declared.schema:
             callbacks.update(set_schema=self._set_schema, change_schema=self._change_schema)
-        if flags & _abi.PULL_DURABLE:
+        if flags & _header.PULL_DURABLE:
             callbacks.update(load=self._load, commit=self._commit)
-            if flags & _abi.PULL_SYNC:
+            if flags & _header.PULL_SYNC:
                 callbacks["sync"] = self._sync
-        return _abi_testing.new_vtable(callbacks, declared.pointer())
+        return _inputs.new_vtable(callbacks, declared.pointer())
 
     # ---- Converting exceptions to statuses ----
 
@@ -182,7 +182,7 @@ class Callbacks:
         return self._run_guarded(run)
 
     def _commit(self, machine: int, index: int, flags: int, records: int, count: int) -> int:
-        replace = bool(flags & _abi.COMMIT_ALL)
+        replace = bool(flags & _header.COMMIT_ALL)
         return self._run_guarded(lambda: cast(Durable, self._machines[machine]).commit(index, decode_records(records, count), replace))
 
     def _sync(self, machine: int, index: int) -> int:

@@ -15,7 +15,7 @@ from . import _crowd, _lifecycle
 from ._blocking import INTERVAL_NANOS, BytesLike, as_bytes, forbid_on_machine_thread, require_system_threads, to_nanoseconds
 from ._consistency import Consistency
 from ._errors import Closed, Error, UsageError, WouldDeadlock
-from ._ffi import _abi
+from ._ffi import _abi, _header
 from ._ffi._abi_queue import CompletionReader
 from ._locks import FutureCondition, Mutex
 from ._status import Level
@@ -203,20 +203,20 @@ def call_functions(prefix: str) -> CallFunctions:
     return CallFunctions(*(getattr(_abi.library(), prefix + name) for name in CallFunctions._fields))
 
 
-def query_options(consistency: Consistency, timeout: int) -> Optional[_abi.QueryOptions]:
+def query_options(consistency: Consistency, timeout: int) -> Optional[_header.QueryOptions]:
     """Builds the C options struct for a query. Returns None if the defaults apply."""
     if not isinstance(consistency, Consistency):
         raise UsageError(f"consistency is {consistency!r}: it must be a Consistency, such as Consistency.STALE or Consistency.bounded(...)")
     if timeout == 0 and consistency.level == Level.LINEARIZABLE:
         return None  # The common case needs no struct.
     age = 0 if consistency.max_age is None else to_nanoseconds(consistency.max_age)
-    return _abi.QueryOptions(consistency=consistency.level, timeout=timeout, max_age=age, min_index=consistency.min_index)
+    return _header.QueryOptions(consistency=consistency.level, timeout=timeout, max_age=age, min_index=consistency.min_index)
 
 
 @functools.lru_cache(maxsize=64, typed=True)
-def _propose_options(timeout: Optional[float], more: bool) -> _abi.ProposeOptions:
+def _propose_options(timeout: Optional[float], more: bool) -> _header.ProposeOptions:
     """Returns the options of a proposal without a session. Calls can share them: the library makes a copy."""
-    return _abi.ProposeOptions(flags=_abi.PROPOSE_MORE if more else 0, timeout=Caller._async_timeout(timeout))
+    return _header.ProposeOptions(flags=_header.PROPOSE_MORE if more else 0, timeout=Caller._async_timeout(timeout))
 
 
 class Caller:
@@ -247,7 +247,7 @@ class Caller:
     def _propose(self, command: BytesLike, timeout: Optional[float], index: Any = None, **session: int) -> bytes:
         data = as_bytes(command, "a command")
         if session:
-            options = _abi.ProposeOptions(timeout=max(0, to_nanoseconds(timeout)), **session)
+            options = _header.ProposeOptions(timeout=max(0, to_nanoseconds(timeout)), **session)
         else:  # Announce more commands if other threads have yet to take their results, because they will probably propose too.
             options = _propose_options(timeout, bool(_crowd.outcomes) and _crowd.this_thread.may_join)
         f = self._functions
@@ -260,7 +260,7 @@ class Caller:
     def _propose_future(self, command: BytesLike, timeout: Optional[float], **session: int) -> CallFuture:
         data = as_bytes(command, "a command")
         if session:
-            options = _abi.ProposeOptions(timeout=self._async_timeout(timeout), **session)
+            options = _header.ProposeOptions(timeout=self._async_timeout(timeout), **session)
         else:
             options = _propose_options(timeout, _completer is not None and _completer.expects_more())
         return self._submit(self._functions.propose_queued, options, data, CallFuture())

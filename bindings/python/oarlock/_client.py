@@ -16,8 +16,7 @@ from ._calls import CallFuture, call_functions
 from ._config import Config, Path, as_config, path_bytes
 from ._errors import Error, UsageError
 from ._feed import Feed, FeedReader
-from ._ffi import _abi, _abi_shards
-from ._ffi._abi_backup import BACKUP_FORCE, BACKUP_FULL_SPEED, BACKUP_HISTORY, BACKUP_PARTIAL, BackupOptions
+from ._ffi import _abi, _header
 from ._locks import Mutex
 from ._members import Profile, call_for_profile
 from ._operate import CheckResult, UpgradeAction, UpgradeStatus
@@ -64,7 +63,7 @@ def client_flags(sessionless: bool, read_from: ReadFrom) -> int:
         chosen = ReadFrom(read_from)
     except ValueError:
         raise UsageError(f"read_from is {read_from!r}: it must be ReadFrom.LEADER or ReadFrom.ANY") from None
-    return bool(sessionless) * _abi.CLIENT_SESSIONLESS | (chosen is ReadFrom.ANY) * _abi.CLIENT_READ_ANY
+    return bool(sessionless) * _header.CLIENT_SESSIONLESS | (chosen is ReadFrom.ANY) * _header.CLIENT_READ_ANY
 
 
 class Client(AdminCaller):
@@ -121,7 +120,7 @@ class Client(AdminCaller):
 
         if servers is not None and not isinstance(servers, str):
             servers = ",".join(servers)
-        options = _abi.ClientOptions(
+        options = _header.ClientOptions(
             flags=client_flags(sessionless, read_from),
             servers=None if servers is None else _abi.checked_text(servers, "servers"),
             outstanding_max=outstanding_max,
@@ -222,8 +221,8 @@ class Client(AdminCaller):
         ``partial``, such a group is left out, and ``oarlock backup --info`` lists it. ``partial`` also accepts a state that
         differs or is in doubt, which then does not count as the last good backup.
         """
-        flags = (BACKUP_HISTORY if history else 0) | (BACKUP_FULL_SPEED if full_speed else 0) | (BACKUP_FORCE if force else 0)
-        options = BackupOptions(flags=flags | (BACKUP_PARTIAL if partial else 0), server=server)
+        flags = (_header.BACKUP_HISTORY if history else 0) | (_header.BACKUP_FULL_SPEED if full_speed else 0) | (_header.BACKUP_FORCE if force else 0)
+        options = _header.BackupOptions(flags=flags | (_header.BACKUP_PARTIAL if partial else 0), server=server)
         function, name = _abi.library().client_backup_with, path_bytes(path)
         return self._run_blocking(lambda: call_for_backup_info(function, self._handle.number, options, name, to_nanoseconds(timeout)))
 
@@ -262,7 +261,7 @@ class Client(AdminCaller):
         you may ever have. ``replicas`` is 3 or 5. Raises ShardsExist if the set exists with other options, and
         PlacementError if the servers cannot hold it.
         """
-        options = _abi_shards.OptionsStruct(
+        options = _header.ShardOptions(
             kind=_abi.checked_text(kind, "kind"),
             count=_abi.checked_int(count, "count", 1, 16384),
             replicas=_abi.checked_int(replicas, "replicas", 1),
@@ -274,7 +273,7 @@ class Client(AdminCaller):
         return self._open_shards(_abi.library().client_shards, name, to_nanoseconds(timeout))
 
     def _open_shards(self, function: Any, name: str, *arguments: Any) -> Shards[Client]:
-        text, options = _abi.checked_text(name, "name"), _abi_shards.OptionsStruct()
+        text, options = _abi.checked_text(name, "name"), _header.ShardOptions()
 
         def open_set() -> tuple[int, ShardSetInfo]:
             handle = _abi.call_for_handle(function, self._handle.number, text, *arguments)

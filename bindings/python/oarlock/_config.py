@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Optional, Union
 
 from ._errors import Error, UsageError
-from ._ffi import _abi, _abi_node
+from ._ffi import _abi, _header, _inputs
 from ._lifecycle import Handle, pickling_error
 
 Path = Union[str, "os.PathLike[str]"]
@@ -215,7 +215,7 @@ def _tag_text(key: str, value: str) -> bytes:
     return encoded + b"=" + _abi.checked_text(value, f"the tag {key}")
 
 
-def open_server(config: Union[Config, NodeOptions, Path], server_id: int, options: _abi.ServerOptions) -> int:
+def open_server(config: Union[Config, NodeOptions, Path], server_id: int, options: _header.ServerOptions) -> int:
     """Returns the C handle of a new server, which has not been started."""
     if not isinstance(config, NodeOptions):
         loaded = as_config(config)
@@ -227,12 +227,12 @@ def open_server(config: Union[Config, NodeOptions, Path], server_id: int, option
     if config.tls is not None:
         texts.update({f"tls_{name}": path_bytes(path) for name, path in config.tls._asdict().items()})
     settings = [_abi.checked_text(f"{key}={_setting_text(value)}", key) for key, value in config.settings.items()]
-    node = _abi_node.NodeOptionsStruct(
-        flags=(_abi_node.NODE_INSECURE if config.insecure else 0)
-        | (_abi_node.NODE_DEFAULT_GROUP_ONLY if config.default_group_only else 0)
-        | (_abi_node.NODE_NO_BOOTSTRAP if config.no_bootstrap else 0),
+    node = _header.NodeOptions(
+        flags=(_header.NODE_INSECURE if config.insecure else 0)
+        | (_header.NODE_DEFAULT_GROUP_ONLY if config.default_group_only else 0)
+        | (_header.NODE_NO_BOOTSTRAP if config.no_bootstrap else 0),
         id=server_id, data_dir=path_bytes(config.data_dir),
-        settings=_abi_node.string_array(settings), setting_count=len(settings), **texts,
+        settings=_inputs.string_array(settings), setting_count=len(settings), **texts,
     )  # fmt: skip
     if config.initial_backup is not None:
         node.initial_backup = path_bytes(config.initial_backup)
@@ -243,7 +243,7 @@ def open_server(config: Union[Config, NodeOptions, Path], server_id: int, option
     if config.tags is not None:
         tags = [_tag_text(key, value) for key, value in config.tags.items()]
         # Pass an array even if there are no tags, because NULL would keep the stored ones.
-        node.tags, node.tag_count = _abi_node.string_array([*tags, b""]), len(tags)
+        node.tags, node.tag_count = _inputs.string_array([*tags, b""]), len(tags)
     return _abi.call_for_handle(_abi.library().server_open_node, _abi.byref(node), _abi.byref(options))
 
 
@@ -255,8 +255,8 @@ def server_starter(config: Union[Config, NodeOptions, Path]) -> Callable[[int], 
         (_abi.checked_int(member, "a member's id"), _abi.checked_text(address, "a member's address"))
         for member, address in config.members.items()
     ]
-    flags = _abi_node.JOIN_REPLACE_DISK if config.replace_disk else 0
-    return lambda server: int(_abi.library().server_run(server, _abi_node.member_array(pairs), len(pairs), flags))
+    flags = _header.JOIN_REPLACE_DISK if config.replace_disk else 0
+    return lambda server: int(_abi.library().server_run(server, _inputs.member_array(pairs), len(pairs), flags))
 
 
 def format_joining(config: Union[Config, Path], server_id: int) -> None:

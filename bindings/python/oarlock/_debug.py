@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from ._ffi import _abi
+from ._ffi import _abi, _header
 
 
 class Counts(NamedTuple):
@@ -25,7 +25,7 @@ class Counts(NamedTuple):
 
 def debug_counts() -> Counts:
     """Returns the number of open objects in this process."""
-    counts = _abi.Counts()
+    counts = _header.Counts()
     _abi.check(_abi.library().debug_counts(_abi.byref(counts)))
     return Counts(*(getattr(counts, name) for name in Counts._fields))
 
@@ -38,5 +38,5 @@ def version() -> str:
 
 def runtime_configure(*, gc_percent: int = 0, memory_bytes_soft: int = 0, processors: int = 0) -> None:
     """Configures the Go runtime for this process. Pass 0 to leave a setting unchanged."""
-    options = _abi.RuntimeOptions(gc_percent=gc_percent, memory_bytes_soft=memory_bytes_soft, processors=processors)
+    options = _header.RuntimeOptions(gc_percent=gc_percent, memory_bytes_soft=memory_bytes_soft, processors=processors)
     _abi.check(_abi.library().runtime_configure(_abi.byref(options)))

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple, Optional, Union
 
 from ._blocking import forbid_on_machine_thread, wait_in_intervals
 from ._errors import Closed, Error
-from ._ffi import _abi
+from ._ffi import _abi, _header
 from ._lifecycle import Handle, pickling_error
 from ._status import EventKind, Role, Status, member_or_number
 from ._stops import StopPrinter
@@ -58,7 +58,7 @@ def decode_event(e: Any) -> Event:
 def subscribe(server: int, log_levels: Optional[str], room: int = 0) -> int:
     """Opens a subscription."""
     levels = None if log_levels is None else _abi.checked_text(log_levels, "log_levels")
-    options = _abi.EventsOptions(room=room, log_levels=levels)
+    options = _header.EventsOptions(room=room, log_levels=levels)
     return _abi.call_for_handle(_abi.library().events_open, server, _abi.byref(options))
 
 
@@ -71,7 +71,7 @@ class Events:
 
     def __init__(self, server: int, log_levels: Optional[str], room: int) -> None:
         self._handle = Handle(subscribe(server, log_levels, room), "subscription")
-        self._struct = _abi.EventStruct()
+        self._struct = _header.Event()
 
     def next(self, timeout: Optional[float] = None) -> Event:
         """Waits for the next event. Raises TimeoutError if the timeout expires, or Closed if the subscription has
@@ -125,9 +125,9 @@ class LogThread(threading.Thread):
         self._events = subscribe(server, log_levels)
 
     def run(self) -> None:
-        lib, event = _abi.library(), _abi.EventStruct()
+        lib, event = _abi.library(), _header.Event()
         pointer = _abi.byref(event)
-        while (status := lib.events_next(self._events, _abi.FOREVER, pointer)) in (Status.OK, Status.ERR_TIMEOUT):
+        while (status := lib.events_next(self._events, _header.FOREVER, pointer)) in (Status.OK, Status.ERR_TIMEOUT):
             if status == Status.ERR_TIMEOUT:
                 continue
             try:

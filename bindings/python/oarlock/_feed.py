@@ -15,7 +15,7 @@ from typing import Any, BinaryIO, ClassVar, NamedTuple, Optional, cast
 from . import _lifecycle
 from ._blocking import INTERVAL_SECONDS, forbid_on_machine_thread, to_nanoseconds
 from ._errors import Closed, Error, FeedGone, TimeoutError
-from ._ffi import _abi, _abi_feed
+from ._ffi import _abi, _header
 from ._locks import Mutex
 from ._status import Status
 
@@ -72,15 +72,15 @@ class FeedReader:
     """Owns a C feed, and the items that the program has not taken yet. Both kinds of iterator use it."""
 
     def __init__(self, owner: Any, function: Any, start: int, chain: int, snapshots: bool, undone: bool) -> None:
-        flags = (_abi_feed.FEED_WITH_SNAPSHOTS if snapshots else 0) | (_abi_feed.FEED_WITH_UNDONE if undone else 0)
-        options = _abi_feed.FeedOptions(flags=flags, chain=chain, **{"from": _abi.checked_int(start, "start")})
+        flags = (_header.FEED_WITH_SNAPSHOTS if snapshots else 0) | (_header.FEED_WITH_UNDONE if undone else 0)
+        options = _header.FeedOptions(flags=flags, chain=chain, **{"from": _abi.checked_int(start, "start")})
         self._lib = _abi.library()
         try:
             self._number = _abi.call_for_handle(function, owner._handle.number, _abi.byref(options))
         except Error as error:
             raise owner._handle.translate_error(error)
         self._owner = owner  # Keep the server or client alive, because garbage collection would close it.
-        self._batch = _abi_feed.BatchStruct()
+        self._batch = _header.FeedBatch()
         self._lock = Mutex()  # A second reader must not free the batch while the first one copies it.
         self._snapshot: Optional[tuple[_StateFile, int]] = None  # The snapshot that is arriving, and its size so far.
         self.items: deque[FeedItem] = deque()
@@ -119,19 +119,19 @@ class FeedReader:
     def _decode_batch(self) -> None:
         batch, snapshot, items = self._batch, self._snapshot, deque[FeedItem]()
         read = io.BytesIO(_abi.string_at(batch.items, batch.bytes) if batch.count else b"").read
-        for index, term, time, _, length, chain, kind, flags in _abi_feed.ITEM.iter_unpack(read(batch.count * _abi_feed.ITEM.size)):
+        for index, term, time, _, length, chain, kind, flags in _abi.FEED_ITEM.iter_unpack(read(batch.count * _abi.FEED_ITEM.size)):
             data = read(length)
-            if kind in (_abi_feed.ITEM_COMMAND, _abi_feed.ITEM_ROLLBACK):
-                refused, undone = flags & _abi_feed.COMMAND_REFUSED != 0, flags & _abi_feed.COMMAND_UNDONE != 0
+            if kind in (_header.ITEM_COMMAND, _header.ITEM_ROLLBACK):
+                refused, undone = flags & _header.COMMAND_REFUSED != 0, flags & _header.COMMAND_UNDONE != 0
                 items.append(FeedItem(index, term, time, data, _KINDS[kind], chain, None, refused, undone))
                 snapshot = None  # Drop any unfinished snapshot: its transfer has failed.
                 continue
-            if kind == _abi_feed.ITEM_SNAPSHOT_BEGIN or snapshot is None:
+            if kind == _header.ITEM_SNAPSHOT_BEGIN or snapshot is None:
                 snapshot = _new_state_file(), 0
             file, size = snapshot
             file.seek(size)
             snapshot = file, size + file.write(data)
-            if kind == _abi_feed.ITEM_SNAPSHOT_END:
+            if kind == _header.ITEM_SNAPSHOT_END:
                 file.seek(0)
                 items.append(FeedItem(index, term, time, b"", FeedKind.SNAPSHOT, chain, cast(BinaryIO, file)))
                 snapshot = None
@@ -155,9 +155,7 @@ class FeedReader:
 
     def fd(self) -> int:
         """Returns a file descriptor that is readable whenever ``fill`` would not wait."""
-        fd, reference = _abi_feed.new_fd()
-        _abi.check(self._lib.feed_fd(self._number, reference))
-        return int(fd.value)
+        return _abi.call_for_fd(self._lib.feed_fd, self._number)
 
     def close(self) -> None:
         """Ends the feed. The handle is freed later, when no thread or event loop can be using it."""
@@ -169,7 +167,7 @@ class FeedReader:
             self._lib.feed_free(self._number)
 
 
-_KINDS = {_abi_feed.ITEM_COMMAND: FeedKind.COMMAND, _abi_feed.ITEM_ROLLBACK: FeedKind.ROLLBACK}
+_KINDS = {_header.ITEM_COMMAND: FeedKind.COMMAND, _header.ITEM_ROLLBACK: FeedKind.ROLLBACK}
 
 
 class BaseFeed:

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Optional, Union
 
-from ._ffi import _abi, _abi_node, _abi_shards
+from ._ffi import _abi, _header, _inputs
 from ._machine import StateMachine, declaration, worker_flags
 
 
@@ -84,7 +84,7 @@ class Machines:
         for name in self._kinds:
             _abi.check(_abi.library().server_register_kind(server, _abi.checked_text(name, "the name of a kind"), None, None))
 
-    def create(self, work: _abi.Work) -> bytes:
+    def create(self, work: _header.Work) -> bytes:
         """Performs a CREATE work item."""
         info, token = _shard_info(work.shard.contents), work.shard.contents.token
         kind = self._kinds[info.kind]
@@ -100,14 +100,14 @@ class Machines:
         self._in_use.add(id(machine))
         return b""
 
-    def destroy(self, work: _abi.Work) -> bytes:
+    def destroy(self, work: _header.Work) -> bytes:
         """Performs a DESTROY work item."""
         machine = self.by_group.pop(work.group)
         self._in_use.discard(id(machine))
         _close(machine)
         return b""
 
-    def drop(self, work: _abi.Work) -> bytes:
+    def drop(self, work: _header.Work) -> bytes:
         """Performs a DROP work item."""
         info = _shard_info(work.shard.contents)
         drop = self._kinds[info.kind].drop
@@ -117,14 +117,14 @@ class Machines:
 
 
 def _attach(token: int, kind: Kind, machine: StateMachine) -> None:
-    options = _abi_shards.MachineStruct(pull_flags=worker_flags(machine), pull_declaration=declaration(machine).pointer())
+    options = _header.ShardMachine(pull_flags=worker_flags(machine), pull_declaration=declaration(machine).pointer())
     options.application = _abi.checked_text(kind.application or getattr(machine, "_replicated_name", ""), "application")
     options.application_version = _abi.checked_text(kind.application_version, "application_version")
     former = [_abi.checked_text(name, "a former name") for name in kind.former_names]
-    options.former_names, options.former_name_count = _abi_node.string_array(former), len(former)
+    options.former_names, options.former_name_count = _inputs.string_array(former), len(former)
     if machine.result_bytes_max is not None:
         options.result_bytes_max = max(1, machine.result_bytes_max)
-    _abi.check(_abi.library().shard_attach(_abi_shards.ShardStruct(token=token), options))
+    _abi.check(_abi.library().shard_attach(_header.Shard(token=token), options))
 
 
 def _close(machine: object) -> None:

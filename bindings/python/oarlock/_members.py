@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple, Optional, Union
 
 from ._errors import Error, Failure, UsageError, error_from_failure
-from ._ffi import _abi, _abi_admin, _abi_node
+from ._ffi import _abi, _header, _inputs
 from ._status import Status
 
 
@@ -34,7 +34,7 @@ def call_for_profile(function: Any, *arguments: Any) -> Profile:
     """Calls a C function that outputs an oar_profile, and returns the profile."""
     address = _abi.call_for_handle(function, *arguments)
     try:
-        p = _abi_node.ProfileStruct.from_address(address)
+        p = _header.Profile.from_address(address)
         pairs = (tag.partition("=") for tag in _abi.decode_schema(p.tags, p.tag_count) or [])
         return Profile(p.id, p.name.decode(), {key: value for key, _, value in pairs})
     finally:
@@ -162,7 +162,7 @@ def _encode_change(change: Change) -> tuple[int, int, bytes, Optional[bytes]]:
 class AdminRequest(NamedTuple):
     """The C struct for an admin request, together with a reference that keeps the memory it points to alive."""
 
-    struct: _abi_admin.RequestStruct
+    struct: _header.Order
     keep_alive: object
 
 
@@ -171,11 +171,11 @@ def admin_request(
 ) -> AdminRequest:
     """Builds the C struct for an admin request."""
     encoded = [_encode_change(change) for change in changes]
-    array = _abi_admin.change_array(encoded)
-    flags = forced * _abi_admin.ORDER_FORCED | cancel * _abi_admin.ORDER_CANCEL
+    array = _inputs.change_array(encoded)
+    flags = forced * _header.ORDER_FORCED | cancel * _header.ORDER_CANCEL
     # In C, 0 means that any membership is accepted, so the initial membership has a special value.
-    start = 0 if expected is None else _abi.checked_int(expected, "expected") or _abi_admin.FROM_BOOTSTRAP
-    struct = _abi_admin.RequestStruct(kind=kind, change_count=len(encoded), flags=flags, to=to, **{"from": start})
+    start = 0 if expected is None else _abi.checked_int(expected, "expected") or _header.FROM_BOOTSTRAP
+    struct = _header.Order(kind=kind, change_count=len(encoded), flags=flags, to=to, **{"from": start})
     if encoded:
         struct.changes = array
     return AdminRequest(struct, array)
@@ -183,44 +183,44 @@ def admin_request(
 
 def decode_membership(data: bytes) -> Membership:
     """Decodes a Membership from the library's response."""
-    lib, m = _abi.library(), _abi_admin.MembershipStruct()
+    lib, m = _abi.library(), _header.Membership()
     _abi.check(lib.membership_read(data, len(data), _abi.byref(m)))
     roles = (
-        _abi_admin.MEMBER_VOTER, _abi_admin.MEMBER_LEARNER, _abi_admin.MEMBER_OUTGOING, _abi_admin.MEMBER_WANTED_VOTER,
-        _abi_admin.MEMBER_WANTED_LEARNER,
+        _header.MEMBER_VOTER, _header.MEMBER_LEARNER, _header.MEMBER_OUTGOING, _header.MEMBER_WANTED_VOTER,
+        _header.MEMBER_WANTED_LEARNER,
     )  # fmt: skip
     lists: list[list[Member]] = [[] for _ in roles]
-    for item in _abi_admin.decode_items(lib.member_read, data, m.members, _abi_admin.MemberStruct, _abi.check):
+    for item in _abi.decode_items(lib.member_read, data, m.members, _header.Member):
         for role, members in zip(roles, lists):
             if item.roles & role:
                 members.append(_decode_member(item))
     voters, learners, outgoing, wanted_voters, wanted_learners = (tuple(members) for members in lists)
-    changing = bool(m.flags & _abi_admin.MEMBERSHIP_CHANGING)
+    changing = bool(m.flags & _header.MEMBERSHIP_CHANGING)
     return Membership(m.index, voters, learners, outgoing, wanted_voters, wanted_learners, changing)
 
 
-def _decode_member(item: Union[_abi_admin.MemberStruct, _abi_admin.PlanMemberStruct]) -> Member:
+def _decode_member(item: Union[_header.Member, _header.PlanMember]) -> Member:
     return Member(item.id, (item.address or b"").decode("utf-8", "replace"), bytes(item.store))
 
 
 def decode_plan(data: bytes) -> MembershipPlan:
     """Decodes a MembershipPlan from the library's response."""
-    lib, p = _abi.library(), _abi_admin.PlanStruct()
+    lib, p = _abi.library(), _header.Plan()
     _abi.check(lib.plan_read(data, len(data), _abi.byref(p)))
     members = tuple(
         PlanMember(
             _decode_member(item),
-            bool(item.flags & _abi_admin.PLAN_VOTES),
-            bool(item.flags & _abi_admin.PLAN_LEARNS),
-            bool(item.flags & _abi_admin.PLAN_WILL_VOTE),
-            bool(item.flags & _abi_admin.PLAN_WILL_LEARN),
-            bool(item.flags & _abi_admin.PLAN_REACHABLE),
+            bool(item.flags & _header.PLAN_VOTES),
+            bool(item.flags & _header.PLAN_LEARNS),
+            bool(item.flags & _header.PLAN_WILL_VOTE),
+            bool(item.flags & _header.PLAN_WILL_LEARN),
+            bool(item.flags & _header.PLAN_REACHABLE),
             None if item.silent < 0 else item.silent / 1e9,
             item.behind,
         )
-        for item in _abi_admin.decode_items(lib.plan_member_read, data, p.members, _abi_admin.PlanMemberStruct, _abi.check)
+        for item in _abi.decode_items(lib.plan_member_read, data, p.members, _header.PlanMember)
     )
-    current, *stages = [decode_membership(stage) for stage in _abi_admin.decode_stages(lib.plan_stage, data, p.stages + 1, _abi.check)]
+    current, *stages = [decode_membership(stage) for stage in _abi.decode_stages(lib.plan_stage, data, p.stages + 1)]
     refused = None
     if p.refused != Status.OK:
         text = (p.refused_text or b"").decode("utf-8", "replace")

@@ -13,7 +13,7 @@ from ._calls import call_functions
 from ._client import Client
 from ._config import Config, NodeOptions, Path, path_bytes
 from ._errors import Closed, UsageError
-from ._ffi import _abi, _abi_node
+from ._ffi import _abi, _header, _inputs
 from ._kinds import Kinds
 from ._locks import Mutex
 from ._machine import StateMachine
@@ -96,7 +96,7 @@ class Node(Client):
             addresses = cast(Mapping[int, str], members)  # Iterating over a result of parse_members gives ids.
             listed = [Member(item, addresses[item]) if isinstance(item, int) else item for item in members]
             pairs = [(member.id, _abi.checked_text(member.address, "a member's address")) for member in listed]
-            return _abi.library().server_create(server, _abi_node.member_array(pairs) if pairs else None, len(pairs))
+            return _abi.library().server_create(server, _inputs.member_array(pairs) if pairs else None, len(pairs))
 
         return self._start_without_members(create)
 
@@ -118,7 +118,7 @@ class Node(Client):
 
         def join(server: int) -> Any:
             addresses = _abi.checked_text(servers if isinstance(servers, str) else ",".join(servers), "servers")
-            flags = _abi_node.JOIN_REPLACE_DISK if replace_disk else 0
+            flags = _header.JOIN_REPLACE_DISK if replace_disk else 0
             return _abi.library().server_join(server, addresses, flags, to_nanoseconds(timeout))
 
         return self._start_without_members(join)

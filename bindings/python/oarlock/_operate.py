@@ -7,7 +7,7 @@ import json
 from typing import NamedTuple
 
 from ._errors import UsageError
-from ._ffi import _abi, _abi_operate
+from ._ffi import _abi, _header
 
 
 class UpgradeAction(enum.IntEnum):
@@ -107,10 +107,10 @@ def upgrade(client: int, action: UpgradeAction, nanos: int) -> UpgradeStatus:
     """Calls oar_client_upgrade."""
     if not isinstance(action, UpgradeAction):
         raise UsageError(f"action is {action!r}: it must be an UpgradeAction, such as UpgradeAction.HOLD")
-    i = _abi_operate.UpgradeInfoStruct()
+    i = _header.UpgradeInfo()
     report = json.loads(_abi.call_for_text(_abi.library().client_upgrade, client, action, nanos, _abi.byref(i)))
     blockers = tuple(UpgradeBlocker(b["server"], b["reason"]) for b in report["blockers"])
-    finalized, held = bool(i.flags & _abi.GROUP_FINALIZED), bool(i.flags & _abi.GROUP_HELD)
+    finalized, held = bool(i.flags & _header.GROUP_FINALIZED), bool(i.flags & _header.GROUP_HELD)
     status = UpgradeStatus(finalized, held, i.version, i.version_min, i.version_max, bool(i.can_finalize), blockers)
     status.level, status.level_max, status.level_due = i.level, i.level_max, i.level_due
     return status
@@ -118,11 +118,11 @@ def upgrade(client: int, action: UpgradeAction, nanos: int) -> UpgradeStatus:
 
 def verify(client: int, dismiss: bool, nanos: int) -> CheckResult:
     """Calls oar_client_verify."""
-    verdict, reference = _abi_operate.new_verdict()
-    flags = _abi_operate.VERIFY_DISMISS if dismiss else 0
-    report = json.loads(_abi.call_for_text(_abi.library().client_verify, client, flags, nanos, reference))
+    verdict = _abi.new_uint32()
+    flags = _header.VERIFY_DISMISS if dismiss else 0
+    report = json.loads(_abi.call_for_text(_abi.library().client_verify, client, flags, nanos, _abi.byref(verdict)))
     replicas = tuple(ReplicaCheck(*(r[key] for key in ReplicaCheck._fields)) for r in report["replicas"])
     differences = tuple(
         Difference(d["kind"], tuple(d["servers"]), tuple(d["others"]), d["first"], d["last"], d["text"]) for d in report["differences"]
     )
-    return CheckResult(verdict.value == _abi_operate.VERDICT_EQUAL, report["index"], replicas, differences)
+    return CheckResult(verdict.value == _header.VERDICT_EQUAL, report["index"], replicas, differences)

@@ -31,7 +31,7 @@ from ._consistency import Consistency
 from ._errors import Closed, Error, TimeoutError, WouldDeadlock, translate_advice
 from ._events import Events, LogThread
 from ._feed import Feed, FeedReader
-from ._ffi import _abi, _abi_admin, _abi_node
+from ._ffi import _abi, _header, _inputs
 from ._fingerprint import build_hash, program_fingerprint
 from ._kinds import Kinds, Machines, checked_kinds
 from ._locks import Mutex
@@ -120,15 +120,15 @@ class _ServerCore:
         machines = Machines(machine, checked_kinds(kinds))
         flags, version = worker_flags(machine), program_fingerprint()
         if version is None:
-            flags &= ~_abi.PULL_RESULTS_REPEAT
-        options = _abi.ServerOptions(flags=_abi.SERVER_PULL, pull_flags=flags, program=version or 0, pull_declaration=declaration(machine).pointer())
+            flags &= ~_header.PULL_RESULTS_REPEAT
+        options = _header.ServerOptions(flags=_header.SERVER_PULL, pull_flags=flags, program=version or 0, pull_declaration=declaration(machine).pointer())
         options.application, options.application_version = application
-        options.former_names, options.former_name_count = _abi_node.string_array(former_names), len(former_names)
+        options.former_names, options.former_name_count = _inputs.string_array(former_names), len(former_names)
         options.build = build_hash()
         if shared_port:
-            options.flags |= _abi.SERVER_SHARED_PORT
+            options.flags |= _header.SERVER_SHARED_PORT
         if witness:
-            options.flags |= _abi.SERVER_WITNESS
+            options.flags |= _header.SERVER_WITNESS
         if dial is not None:
             self._dialer = _shared_port.new_dialer(dial)
             options.dialer = _abi.addressof(self._dialer)
@@ -456,7 +456,7 @@ class Server(AdminCaller):
         return Client._from_handle(self._open_client(client_flags(sessionless, read_from), group))
 
     def _open_client(self, flags: int = 0, group: int = 0) -> int:
-        function, options = _abi.library().server_client, _abi.ClientOptions(flags=flags, group=group)
+        function, options = _abi.library().server_client, _header.ClientOptions(flags=flags, group=group)
         return self._translate_errors(lambda: _abi.call_for_handle(function, self._handle.number, _abi.byref(options)))
 
     def propose(
@@ -533,7 +533,7 @@ class Server(AdminCaller):
     def member(self, address: str = "") -> Member:
         """Returns this server as a Member, for ``add_voter`` and other changes. ``address`` is where other servers
         reach it. The server must have been started."""
-        i = _abi_admin.IdentityStruct()
+        i = _header.Identity()
         self._translate_errors(lambda: _abi.check(_abi.library().server_identity(self._handle.number, _abi.byref(i))))
         return Member(i.server, address, bytes(i.store))
 
@@ -571,15 +571,15 @@ class Server(AdminCaller):
 
     def group_info(self) -> GroupInfo:
         """Returns the state of the group, without waiting for disk or network."""
-        i = _abi.GroupInfoStruct()
+        i = _header.GroupInfo()
         self._translate_errors(lambda: _abi.check(_abi.library().server_group_info(self._handle.number, 0, _abi.byref(i))))
         return GroupInfo(
             Role(i.role), i.term, i.leader, i.commit_index, i.applied_index, i.last_index, i.snapshot_index,
             i.sessions, i.commands, i.voters, i.learners, bool(i.fenced), bool(i.refused), i.membership_index,
-            bool(i.flags & _abi.GROUP_CHANGING), bool(i.flags & _abi.GROUP_REMOVED), bool(i.flags & _abi.GROUP_TRANSFERRING), i.successor,
-            bool(i.flags & _abi.GROUP_LEASE), bool(i.flags & _abi.GROUP_STORAGE_HUNG), i.priority,
-            bool(i.flags & _abi.GROUP_APPLY_HUNG), i.version, bool(i.flags & _abi.GROUP_FINALIZED), bool(i.flags & _abi.GROUP_HELD),
-            bool(i.flags & _abi.GROUP_DIFFERS), bool(i.flags & _abi.GROUP_QUARANTINED),
+            bool(i.flags & _header.GROUP_CHANGING), bool(i.flags & _header.GROUP_REMOVED), bool(i.flags & _header.GROUP_TRANSFERRING), i.successor,
+            bool(i.flags & _header.GROUP_LEASE), bool(i.flags & _header.GROUP_STORAGE_HUNG), i.priority,
+            bool(i.flags & _header.GROUP_APPLY_HUNG), i.version, bool(i.flags & _header.GROUP_FINALIZED), bool(i.flags & _header.GROUP_HELD),
+            bool(i.flags & _header.GROUP_DIFFERS), bool(i.flags & _header.GROUP_QUARANTINED),
         )  # fmt: skip
 
     def events(self, log_levels: Optional[str] = None, room: int = 0) -> Events:

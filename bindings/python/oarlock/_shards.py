@@ -8,7 +8,7 @@ from typing import Any, Generic, TypeVar, Union
 
 from . import _lifecycle
 from ._blocking import BytesLike
-from ._ffi import _abi, _abi_shards
+from ._ffi import _abi
 
 T = TypeVar("T", covariant=True)
 U = TypeVar("U")
@@ -21,8 +21,8 @@ def shard_of(key: Key, count: int) -> int:
     if not isinstance(key, (str, bytes, bytearray, memoryview)):
         raise TypeError(f"a key must be a str or bytes, not {type(key).__name__}; to select a shard by its number, call shard(number)")
     data = key.encode() if isinstance(key, str) else bytes(key)
-    number, reference = _abi_shards.new_number()
-    _abi.check(_abi.library().shard_of(data, len(data), _abi.checked_int(count, "count", 1, 2**32 - 1), reference))
+    number = _abi.new_uint32()
+    _abi.check(_abi.library().shard_of(data, len(data), _abi.checked_int(count, "count", 1, 2**32 - 1), _abi.byref(number)))
     return int(number.value)
 
 

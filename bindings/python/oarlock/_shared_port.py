@@ -10,7 +10,7 @@ from concurrent.futures import Future
 from typing import Any
 
 from ._blocking import start_thread, to_nanoseconds
-from ._ffi import _abi, _abi_node
+from ._ffi import _abi, _header
 from ._status import Status
 from ._worker import format_error_line
 
@@ -30,13 +30,13 @@ def require_plain_socket(connection: socket.socket) -> None:
 def peek_owner(connection: socket.socket) -> int:
     """Returns the OWNER_ value of a readable connection, without consuming its bytes."""
     try:
-        head = connection.recv(_abi_node.HEAD_BYTES_MAX, socket.MSG_PEEK)
+        head = connection.recv(_header.HEAD_BYTES_MAX, socket.MSG_PEEK)
     except ConnectionError:
         head = b""
     if not head:
-        return _abi_node.OWNER_APPLICATION  # The peer is gone, which the application will notice.
-    owner, reference = _abi_node.new_owner()
-    _abi.check(_abi.library().recognize(head, len(head), reference))
+        return _header.OWNER_APPLICATION  # The peer is gone, which the application will notice.
+    owner = _abi.new_uint32()
+    _abi.check(_abi.library().recognize(head, len(head), _abi.byref(owner)))
     return int(owner.value)
 
 
@@ -54,13 +54,13 @@ def belongs_to_oarlock(connection: socket.socket, timeout: float) -> bool:
     deadline = time.monotonic() + timeout
     while is_readable(connection, deadline - time.monotonic()):
         owner = peek_owner(connection)
-        if owner != _abi_node.OWNER_UNDECIDED or time.monotonic() >= deadline:
-            return owner == _abi_node.OWNER_OARLOCK
+        if owner != _header.OWNER_UNDECIDED or time.monotonic() >= deadline:
+            return owner == _header.OWNER_OARLOCK
         time.sleep(PEEK_AGAIN_SECONDS)
     return False
 
 
-def new_dialer(dial: Dial) -> _abi_node.NetworkStruct:
+def new_dialer(dial: Dial) -> _header.Network:
     """Returns an oar_network that calls ``dial``. It must stay referenced until its server is freed."""
     if not callable(dial):
         raise TypeError(f"dial must be a function that takes an address, not {type(dial).__name__}")
@@ -72,7 +72,7 @@ def new_dialer(dial: Dial) -> _abi_node.NetworkStruct:
         except BaseException as error:
             return int(_abi.library().fail(format_error_line(error).encode(errors="replace").replace(b"\0", b"?")))
 
-    return _abi_node.NetworkStruct(connect=_abi_node.CONNECT(connect))
+    return _header.Network(connect=_header.Network.type_of("connect")(connect))
 
 
 def _dial_until_cancelled(dial: Dial, address: str, cancel_fd: int) -> socket.socket:

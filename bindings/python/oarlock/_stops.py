@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 
 from ._errors import translate_advice
-from ._ffi import _abi
+from ._ffi import _abi, _header
 from ._locks import Mutex
 from ._status import Status
 
@@ -40,7 +40,7 @@ class StopPrinter:
     def watch_server(self) -> None:
         """Waits until the started server stops or is closed."""
         lib = _abi.library()
-        status = lib.server_wait_stopped(self._server, _abi.FOREVER)
+        status = lib.server_wait_stopped(self._server, _header.FOREVER)
         if status != Status.ERR_CLOSED:
             self._print(f"{self._name} has stopped", str(_abi.last_failure(status, lib)))
 

@@ -22,7 +22,7 @@ from typing import Any, BinaryIO, Optional, cast
 from ._blocking import machine_threads, require_system_threads
 from ._errors import Error, QueryError, RejectedError
 from ._failures import Explained, text_of
-from ._ffi import _abi
+from ._ffi import _abi, _header
 from ._ffi._abi_queue import length_array
 from ._hosts import Host, hosts
 from ._kinds import Machines
@@ -49,12 +49,12 @@ from ._topics import NotYet, collecting
 
 log = logging.getLogger("oarlock.machine")
 
-SNAPSHOT_WORK = _abi.WORK_SNAPSHOT_WRITE | _abi.WORK_SNAPSHOT_RELEASE
-MAIN_WORK = _abi.WORK_ALL & ~SNAPSHOT_WORK
+SNAPSHOT_WORK = _header.WORK_SNAPSHOT_WRITE | _header.WORK_SNAPSHOT_RELEASE
+MAIN_WORK = _header.WORK_ALL & ~SNAPSHOT_WORK
 # A failure of this work does not stop a replica, and is reported without a traceback.
-ONE_LINE_WORK = _abi.WORK_CREATE | _abi.WORK_DESTROY | _abi.WORK_DROP
+ONE_LINE_WORK = _header.WORK_CREATE | _header.WORK_DESTROY | _header.WORK_DROP
 # Other work also has level 0 before a group's level is known, as in each new group.
-LEVEL_ZERO_WORK = _abi.WORK_APPLY | _abi.WORK_EXPIRE | _abi.WORK_RESTORE
+LEVEL_ZERO_WORK = _header.WORK_APPLY | _header.WORK_EXPIRE | _header.WORK_RESTORE
 
 # A slow state machine returns its results after this time, so that callers get them and it does not count as hung.
 PARTIAL_SECONDS = 0.02
@@ -223,7 +223,7 @@ def report_not_yet(answer: NotYet) -> None:
 
 def encode_results(results: list[bytes], not_executed: int = 0) -> bytes:
     """Encodes the output of a batch: the lengths of the results, followed by the results."""
-    return array("I", [*map(len, results), *repeat(_abi.NOT_EXECUTED, not_executed)]).tobytes() + b"".join(results)
+    return array("I", [*map(len, results), *repeat(_header.NOT_EXECUTED, not_executed)]).tobytes() + b"".join(results)
 
 
 def apply_partially(machine: StateMachine, entries: list[EntryFields]) -> list[bytes]:
@@ -235,7 +235,7 @@ def apply_partially(machine: StateMachine, entries: list[EntryFields]) -> list[b
         return results
     size = sum(map(len, results))
     for entry in as_entries(entries[len(results) :]):
-        if results and (size >= _abi.PARTIAL_RESULT_BYTES or now() >= end):
+        if results and (size >= _header.PARTIAL_RESULT_BYTES or now() >= end):
             break
         try:
             result = apply(entry)
@@ -267,12 +267,12 @@ def answer_queries(machine: StateMachine, queries: list[EntryFields], seconds: f
         size += len(data)
         left -= 1
         # If the library refuses the outcome, it is the last one, and oar_work_done decides about it.
-        if not left or size >= _abi.PARTIAL_RESULT_BYTES or now() >= end or hand_over(status, data, len(data)) != ok:
+        if not left or size >= _header.PARTIAL_RESULT_BYTES or now() >= end or hand_over(status, data, len(data)) != ok:
             break
     return OUTCOME_HEAD.pack(status, len(data)) + data
 
 
-def decode_entries(work: _abi.Work) -> list[EntryFields]:
+def decode_entries(work: _header.Work) -> list[EntryFields]:
     """Decodes a batch, which consists of the entry headers followed by their commands, in order and without padding.
     Each header field is read for all entries at once, which avoids a Python loop and halves the decoding time."""
     data, count = _abi.string_at(work.data, work.data_len), work.entry_count
@@ -330,30 +330,30 @@ class Worker(threading.Thread):
         super().__init__(name=name, daemon=True)
         self._server, self._machines, self._captures, self._kinds = server, machines.by_group, captures, kinds
         self._host, self._budget = Host(), Budget()
-        self._handlers: dict[int, Callable[[_abi.Work], bytes]] = {
-            _abi.WORK_APPLY: self._apply,
-            _abi.WORK_QUERY: self._query,
-            _abi.WORK_SNAPSHOT_PREPARE: self._prepare_snapshot,
-            _abi.WORK_SNAPSHOT_WRITE: self._write_snapshot,
-            _abi.WORK_SNAPSHOT_RELEASE: self._release_snapshot,
-            _abi.WORK_RESTORE: self._restore,
-            _abi.WORK_STATE_HASH: self._state_hash,
-            _abi.WORK_NEXT_DUE: self._next_due,
-            _abi.WORK_EXPIRE: self._expire,
-            _abi.WORK_LOAD: self._load,
-            _abi.WORK_COMMIT: self._commit,
-            _abi.WORK_SET_VERSION: self._set_version,
-            _abi.WORK_MIGRATE: self._migrate,
-            _abi.WORK_SET_SCHEMA: self._set_schema,
-            _abi.WORK_CHANGE_SCHEMA: self._change_schema,
-            _abi.WORK_ADMIT: self._admit,
-            _abi.WORK_SYNC: self._sync,
-            _abi.WORK_INSPECT: lambda work: call_inspection(self._machines[work.group]),
-            _abi.WORK_USAGE: lambda work: pack(cast(Layer, self._machines[work.group])._usage_report()),
-            _abi.WORK_ROWS: self._rows,
-            _abi.WORK_CREATE: machines.create,
-            _abi.WORK_DESTROY: machines.destroy,
-            _abi.WORK_DROP: machines.drop,
+        self._handlers: dict[int, Callable[[_header.Work], bytes]] = {
+            _header.WORK_APPLY: self._apply,
+            _header.WORK_QUERY: self._query,
+            _header.WORK_SNAPSHOT_PREPARE: self._prepare_snapshot,
+            _header.WORK_SNAPSHOT_WRITE: self._write_snapshot,
+            _header.WORK_SNAPSHOT_RELEASE: self._release_snapshot,
+            _header.WORK_RESTORE: self._restore,
+            _header.WORK_STATE_HASH: self._state_hash,
+            _header.WORK_NEXT_DUE: self._next_due,
+            _header.WORK_EXPIRE: self._expire,
+            _header.WORK_LOAD: self._load,
+            _header.WORK_COMMIT: self._commit,
+            _header.WORK_SET_VERSION: self._set_version,
+            _header.WORK_MIGRATE: self._migrate,
+            _header.WORK_SET_SCHEMA: self._set_schema,
+            _header.WORK_CHANGE_SCHEMA: self._change_schema,
+            _header.WORK_ADMIT: self._admit,
+            _header.WORK_SYNC: self._sync,
+            _header.WORK_INSPECT: lambda work: call_inspection(self._machines[work.group]),
+            _header.WORK_USAGE: lambda work: pack(cast(Layer, self._machines[work.group])._usage_report()),
+            _header.WORK_ROWS: self._rows,
+            _header.WORK_CREATE: machines.create,
+            _header.WORK_DESTROY: machines.destroy,
+            _header.WORK_DROP: machines.drop,
         }
 
     def start(self) -> None:
@@ -380,14 +380,14 @@ class Worker(threading.Thread):
             machine_threads.discard(threading.get_ident())
 
     def _work_loop(self, marked: set[bytes]) -> None:
-        lib, work = _abi.library(), _abi.Work()
+        lib, work = _abi.library(), _header.Work()
         work_next, work_done, pointer, server, kinds = lib.work_next, lib.work_done, _abi.byref(work), self._server, self._kinds
         local, host = running.__dict__, self._host
         while True:
-            status = work_next(server, kinds, _abi.FOREVER, pointer)
+            status = work_next(server, kinds, _header.FOREVER, pointer)
             if status == Status.ERR_TIMEOUT:
                 continue
-            if status != Status.OK or work.kind == _abi.WORK_CLOSED:
+            if status != Status.OK or work.kind == _header.WORK_CLOSED:
                 return
             local["host_level"] = level = work.level
             if level or work.kind & LEVEL_ZERO_WORK:
@@ -400,14 +400,14 @@ class Worker(threading.Thread):
                 text = lib.last_error()
                 work_done(server, work.id, Status.ERR_STATE_MACHINE, text, len(text))
 
-    def _execute(self, work: _abi.Work, marked: set[bytes]) -> tuple[int, bytes]:
+    def _execute(self, work: _header.Work, marked: set[bytes]) -> tuple[int, bytes]:
         """Executes one work item. Every exception counts as a state machine failure, including SystemExit and
         KeyboardInterrupt: treating those as a request to exit would skip the entry on this server only."""
         try:
             try:
                 data = self._handlers[work.kind](work)
             except NotYet as answer:
-                if work.kind != _abi.WORK_QUERY:
+                if work.kind != _header.WORK_QUERY:
                     raise
                 report_not_yet(answer)
                 return Status.ERR_NOT_YET, b""
@@ -415,15 +415,15 @@ class Worker(threading.Thread):
                 report_changed(marked)
             return Status.OK, data
         except BaseException as error:
-            if work.kind == _abi.WORK_QUERY:
+            if work.kind == _header.WORK_QUERY:
                 return Status.ERR_STATE_MACHINE, query_failure(error)
             text = format_error_line(error) if work.kind & ONE_LINE_WORK and not isinstance(error, QueryError) else format_traceback(error)
-            if work.kind == _abi.WORK_DESTROY:  # Log the error, because a closing server does not wait for this item.
+            if work.kind == _header.WORK_DESTROY:  # Log the error, because a closing server does not wait for this item.
                 log.error("cannot close the state machine of group %d: %s", work.group, format_traceback(error))
-            status = error.code if isinstance(error, Error) and work.kind == _abi.WORK_SNAPSHOT_WRITE else Status.ERR_STATE_MACHINE
+            status = error.code if isinstance(error, Error) and work.kind == _header.WORK_SNAPSHOT_WRITE else Status.ERR_STATE_MACHINE
             return status, text.encode(errors="replace")
 
-    def _machine_at(self, work: _abi.Work) -> StateMachine:
+    def _machine_at(self, work: _header.Work) -> StateMachine:
         """Returns the state machine of an item that may read or write the history of a table."""
         machine = self._machines[work.group]
         if isinstance(machine, Layer) and machine._has_tables and (bytes_max := work.history_bytes_max):
@@ -431,12 +431,12 @@ class Worker(threading.Thread):
             machine._follow_progress(work.applied, work.replaced, self._budget)
         return machine
 
-    def _apply(self, work: _abi.Work) -> bytes:
+    def _apply(self, work: _header.Work) -> bytes:
         machine, entries = self._machine_at(work), decode_entries(work)
         self._host.entries = entries
         if work.result_bytes_max and isinstance(machine, Layer):
             machine._limit_results(work.result_bytes_max)
-        if work.flags & _abi.APPLY_PARTIAL:
+        if work.flags & _header.APPLY_PARTIAL:
             if applies_singly(machine):
                 executed = apply_partially(machine, entries)
                 return encode_results(executed, len(entries) - len(executed))
@@ -449,84 +449,84 @@ class Worker(threading.Thread):
             raise ValueError(f"apply_batch returned {len(results)} results for {count} entries")
         return encode_results([r if type(r) is bytes else as_result(r, "apply") for r in results], work.entry_count - count)
 
-    def _query(self, work: _abi.Work) -> bytes:
+    def _query(self, work: _header.Work) -> bytes:
         if work.entry_count:
             hand_over = functools.partial(_abi.library().work_answer, self._server, work.id)
             return answer_queries(self._machine_at(work), decode_entries(work), work.time / 1e9, hand_over)
         request = _abi.string_at(work.data, work.data_len) if work.data_len else b""
         return as_result(self._machine_at(work).query(request), "query")
 
-    def _rows(self, work: _abi.Work) -> bytes:
+    def _rows(self, work: _header.Work) -> bytes:
         return pack(cast(Layer, self._machine_at(work))._stored_rows(unpack(_abi.string_at(work.data, work.data_len))))
 
-    def _prepare_snapshot(self, work: _abi.Work) -> bytes:
+    def _prepare_snapshot(self, work: _header.Work) -> bytes:
         self._captures[work.id] = self._machines[work.group].prepare_snapshot()
         return b""
 
-    def _write_snapshot(self, work: _abi.Work) -> bytes:
+    def _write_snapshot(self, work: _header.Work) -> bytes:
         write_snapshot_to(self._machines[work.group], self._captures[work.snapshot], work.writer)
         return b""
 
-    def _release_snapshot(self, work: _abi.Work) -> bytes:
+    def _release_snapshot(self, work: _header.Work) -> bytes:
         self._captures.pop(work.snapshot, None)
         return b""
 
-    def _restore(self, work: _abi.Work) -> bytes:
+    def _restore(self, work: _header.Work) -> bytes:
         restore_from(self._machines[work.group], work.reader)
         return b""
 
-    def _state_hash(self, work: _abi.Work) -> bytes:
+    def _state_hash(self, work: _header.Work) -> bytes:
         return call_state_hash(self._machines[work.group]).to_bytes(8, sys.byteorder)
 
-    def _next_due(self, work: _abi.Work) -> bytes:
+    def _next_due(self, work: _header.Work) -> bytes:
         due = call_next_due(self._machines[work.group])
         return b"" if due is None else due.to_bytes(8, sys.byteorder, signed=True)
 
-    def _expire(self, work: _abi.Work) -> bytes:
+    def _expire(self, work: _header.Work) -> bytes:
         self._host.entries = [(work.index, 0, work.time, b"")]
         self._machine_at(work).expire(work.index, work.time)
         return b""
 
-    def _load(self, work: _abi.Work) -> bytes:
+    def _load(self, work: _header.Work) -> bytes:
         index, records = cast(Durable, self._machines[work.group]).load()
         frame = [_abi.checked_int(index, "the index that load returned").to_bytes(8, sys.byteorder)]
         for key, value in records:
             frame += [RECORD_LENGTHS.pack(len(key), len(value)), key, value]
         return b"".join(frame)
 
-    def _commit(self, work: _abi.Work) -> bytes:
+    def _commit(self, work: _header.Work) -> bytes:
         records = decode_records(work.records, work.record_count)
-        cast(Durable, self._machines[work.group]).commit(work.index, records, bool(work.flags & _abi.COMMIT_ALL))
+        cast(Durable, self._machines[work.group]).commit(work.index, records, bool(work.flags & _header.COMMIT_ALL))
         return b""
 
-    def _sync(self, work: _abi.Work) -> bytes:
+    def _sync(self, work: _header.Work) -> bytes:
         cast(DurableSyncer, self._machines[work.group]).sync(work.index)
         return b""
 
-    def _set_version(self, work: _abi.Work) -> bytes:
+    def _set_version(self, work: _header.Work) -> bytes:
         cast(Versioned, self._machines[work.group]).set_version(work.version)
         return b""
 
-    def _migrate(self, work: _abi.Work) -> bytes:
+    def _migrate(self, work: _header.Work) -> bytes:
         self._host.entries = entries = decode_entries(work)
         cast(Versioned, self._machines[work.group]).migrate(work.version, Entry(*entries[0]))
         return b""
 
-    def _set_schema(self, work: _abi.Work) -> bytes:
+    def _set_schema(self, work: _header.Work) -> bytes:
         items = _abi.decode_schema(work.schema, work.schema_count)
         announce_schema(cast(Typed, self._machines[work.group]), items, work.flags)
         return refusal_flags(self._machines[work.group])
 
-    def _change_schema(self, work: _abi.Work) -> bytes:
+    def _change_schema(self, work: _header.Work) -> bytes:
         cast(Typed, self._machines[work.group]).change_schema(_abi.decode_schema(work.schema, work.schema_count) or [])
         return b""
 
-    def _admit(self, work: _abi.Work) -> bytes:
+    def _admit(self, work: _header.Work) -> bytes:
         machine, lengths, reasons = self._machines[work.group], array("I"), []
         for _, _, _, command in decode_entries(work):
             try:
                 if isinstance(machine, Layer):
-                    lengths.append(_abi.ADMIT_ALIKE_ARRAYS if machine._admit_alike(command) else 0)
+                    lengths.append(_header.ADMIT_ALIKE_ARRAYS if machine._admit_alike(command) else 0)
                 else:
                     cast(Admitter, machine).admit(command)
                     lengths.append(0)

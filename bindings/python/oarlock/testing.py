@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Optional, TypeVar
 
 from ._classes._replicated import get_model
-from ._ffi import _abi_testing
+from ._ffi import _header
 from ._machine import StateMachine
 from ._manual_clock import ManualClock
 from ._replica import Replica
@@ -23,7 +23,7 @@ _T = TypeVar("_T")
 
 
 def _check_flags(snapshots_vary: bool, snapshots_unchecked: bool) -> int:
-    return snapshots_vary * _abi_testing.CHECK_SNAPSHOTS_VARY | snapshots_unchecked * _abi_testing.CHECK_SNAPSHOTS_UNCHECKED
+    return snapshots_vary * _header.CHECK_SNAPSHOTS_VARY | snapshots_unchecked * _header.CHECK_SNAPSHOTS_UNCHECKED
 
 
 def check_state_machine(

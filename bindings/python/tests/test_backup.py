@@ -10,8 +10,7 @@ import pytest
 from conftest import TIMEOUT, Counter, free_ports, wait_until
 
 import oarlock
-from oarlock._ffi import _abi
-from oarlock._ffi._abi_types import SizedStruct, struct_fields
+from oarlock._ffi import _abi, _header
 from oarlock._worker import Worker
 
 
@@ -108,20 +107,12 @@ def test_a_restored_server_refuses_another_application_or_version(history):
 
 def open_second_group(server: oarlock.Server) -> None:
     """Opens group 2 through the C library, because the package itself opens only group 1 and shards."""
-
-    class GroupOptions(SizedStruct):
-        _fields_ = struct_fields(
-            "struct_size u32, flags u32, machine pointer, machine_user_data pointer, pull_flags u32, reserved u32, "
-            "members pointer, member_count size, result_bytes_max u64"
-        )
-
     for thread in threading.enumerate():
         if isinstance(thread, Worker) and thread._server == server._handle.number:
             thread._machines.setdefault(2, Counter())
     member = ctypes.c_uint64(server.server_id)
-    options = GroupOptions(members=ctypes.addressof(member), member_count=1)
-    open_group = ctypes.CDLL(next(_abi.library_paths())).oar_server_open_group
-    _abi.check(open_group(ctypes.c_void_p(server._handle.number), ctypes.c_uint64(2), ctypes.byref(options)))
+    options = _header.GroupOptions(members=ctypes.pointer(member), member_count=1)
+    _abi.check(_abi.library().server_open_group(server._handle.number, 2, options))
 
 
 def test_calls_that_name_no_group_cover_all_groups(make_config, tmp_path):

@@ -20,7 +20,7 @@ import oarlock
 import oarlock.aio
 import oarlock.testing
 from oarlock import FeedKind
-from oarlock._ffi import _abi, _abi_feed
+from oarlock._ffi import _abi, _header
 
 
 class Recorder(oarlock.StateMachine):
@@ -56,7 +56,7 @@ def first_index(server: oarlock.Server) -> int:
 
 
 def open_feeds() -> int:
-    counts = _abi.Counts()
+    counts = _header.Counts()
     _abi.check(_abi.library().debug_counts(_abi.byref(counts)))
     return counts.feeds
 
@@ -164,7 +164,7 @@ class ScriptedLibrary:
     def __init__(self, batches):
         self.feed_free, self.blocks = _abi.library().feed_free, []
         for batch in batches:
-            heads = b"".join(_abi_feed.ITEM.pack(index, 1, 0, 0, len(data), 0, kind, 0) for kind, index, data in batch)
+            heads = b"".join(_abi.FEED_ITEM.pack(index, 1, 0, 0, len(data), 0, kind, 0) for kind, index, data in batch)
             block = heads + b"".join(data for *_, data in batch)
             buffer = ctypes.create_string_buffer(block)
             self.blocks.append((ctypes.addressof(buffer), len(batch), len(block), buffer))
@@ -183,14 +183,14 @@ def test_neither_failed_snapshots_nor_interrupts_add_or_lose_an_item(serve, seed
     rng, script, expected = random.Random(SEED), [], []
     for index in range(1, 61):
         pieces = [rng.randbytes(rng.randrange(1, 9)) for _ in range(rng.randrange(3))]
-        begun = [(_abi_feed.ITEM_SNAPSHOT_BEGIN, index, b""), *((_abi_feed.ITEM_SNAPSHOT_DATA, index, piece) for piece in pieces)]
+        begun = [(_header.ITEM_SNAPSHOT_BEGIN, index, b""), *((_header.ITEM_SNAPSHOT_DATA, index, piece) for piece in pieces)]
         if rng.random() < 0.3:
             script += begun
         if rng.random() < 0.3:
-            script += [*begun, (_abi_feed.ITEM_SNAPSHOT_END, index, b"")]
+            script += [*begun, (_header.ITEM_SNAPSHOT_END, index, b"")]
             expected.append((index, b"".join(pieces)))
         else:
-            script.append((_abi_feed.ITEM_COMMAND, index, b"".join(pieces)))
+            script.append((_header.ITEM_COMMAND, index, b"".join(pieces)))
             expected.append((index, b"".join(pieces)))
     cuts = [0, *sorted(rng.choices(range(len(script)), k=40)), len(script)]
     feed, items = serve(Counter()).feed(1), []

@@ -12,7 +12,7 @@ from test_node import options  # noqa: F401
 import oarlock
 import oarlock.testing
 from oarlock import _machine
-from oarlock._ffi import _abi_types
+from oarlock._ffi import _inputs
 from oarlock._msgpack import unpack
 from oarlock.collections import Dict
 
@@ -148,7 +148,7 @@ def test_the_import_of_a_wrapped_class_begins_at_level_3(options, tmp_path, mach
 
 
 def test_the_package_0_10_0_keeps_a_machine_without_a_schema_at_level_2(options, monkeypatch):  # noqa: F811
-    monkeypatch.setattr(_machine.Declaration, "pointer", lambda self: _abi_types.declaration_pointer(*self, level_max=0))
+    monkeypatch.setattr(_machine.Declaration, "pointer", lambda self: _inputs.declaration_pointer(*self, level_max=0))
     with oarlock.Node(options(1), 1, Wrapper()).create() as node:
         await_level(node, 2)
         assert node.upgrade(timeout=TIMEOUT).level_max == 2 and ask(node) == [1, 1]

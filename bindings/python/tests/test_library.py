@@ -8,7 +8,7 @@ import pytest
 
 import oarlock
 from oarlock import _status
-from oarlock._ffi import _abi
+from oarlock._ffi import _abi, _header
 
 
 def test_status_names_and_class_bits_match_the_library():
@@ -20,7 +20,7 @@ def test_status_names_and_class_bits_match_the_library():
 
 def test_another_major_version_is_refused():
     with pytest.raises(oarlock.AbiError):
-        _abi.check(_abi.library().check_abi(_abi.ABI_MAJOR + 1, 0))
+        _abi.check(_abi.library().check_abi(_header.ABI_MAJOR + 1, 0))
 
 
 def test_a_missing_library_error_names_the_path_and_the_fix(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):

@@ -13,7 +13,7 @@ from conftest import SEED, TIMEOUT, wait_until
 
 import oarlock
 from oarlock import _worker
-from oarlock._ffi import _abi
+from oarlock._ffi import _abi, _header
 from oarlock._machine import EntryFields
 from oarlock.testing import Cluster
 
@@ -37,7 +37,7 @@ class Asked(oarlock.StateMachine):
             raise oarlock.NotYet("open")
         if error := {b"refuse": oarlock.QueryError, b"crash": KeyError, b"exit": SystemExit}.get(word):
             raise error(request.decode())
-        if size := {b"large": _abi.PARTIAL_RESULT_BYTES // 2, b"huge": 3 << 20}.get(word):
+        if size := {b"large": _header.PARTIAL_RESULT_BYTES // 2, b"huge": 3 << 20}.get(word):
             return bytes(size)
         return {b"none": None, b"text": "text"}.get(word, request)
 

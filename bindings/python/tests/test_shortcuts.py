@@ -20,7 +20,7 @@ import oarlock
 from oarlock import _worker
 from oarlock._classes._lint._sent_values import checking_calls
 from oarlock._classes._replicated import decode_answer, get_model
-from oarlock._ffi import _abi
+from oarlock._ffi import _header
 from oarlock._msgpack import Reader, pack, unpack, unpack_at
 from oarlock._values._codecs import encoder
 from oarlock._values._schema import Schema, items_of, may_hold_default
@@ -267,7 +267,7 @@ def test_a_batch_of_usual_calls_ends_at_its_limits():
     replica = oarlock.Replica(Recorder)
     replica._set_level(3)  # Only a server passes batches.
     replica.change_schema(replica.schema())
-    entries = [oarlock.Entry(1, 1, 1, pack({"Method": "anything", "Args": {"Key": b"", "Value": bytes(_abi.PARTIAL_RESULT_BYTES // 2)}}))] * 3
+    entries = [oarlock.Entry(1, 1, 1, pack({"Method": "anything", "Args": {"Key": b"", "Value": bytes(_header.PARTIAL_RESULT_BYTES // 2)}}))] * 3
     replica.apply(entries[0])
     assert len(replica._apply_usual(entries, float("inf"))) == 2
     assert len(replica._apply_usual(entries, 0)) == 1

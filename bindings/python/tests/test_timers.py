@@ -21,7 +21,7 @@ from test_documents import COMMAND
 from test_watches import news, served
 
 import oarlock
-from oarlock._ffi._abi import PULL_SCHEDULED
+from oarlock._ffi._header import PULL_SCHEDULED
 from oarlock._machine import pull_flags
 from oarlock.testing import CheckFailed, ManualClock, simulate_calls
 

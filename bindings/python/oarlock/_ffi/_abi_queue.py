@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from array import array
-from ctypes import POINTER, addressof, byref, c_char, c_int, c_size_t, cast, sizeof
+from ctypes import POINTER, addressof, byref, c_char, c_size_t, cast, sizeof
 from typing import Any, Union
 
 from .._errors import Error, Failure, error_from_failure
 from .._status import Status
-from ._abi import COMPLETION, FOREVER, CompletionStruct, check, library
+from . import _header
+from ._abi import COMPLETION, call_for_fd, check, library
 
 Completion = tuple[int, Union[bytes, Error], int]  # A Completion holds the tag, the result or error, and the log index.
 
@@ -24,13 +25,13 @@ class CompletionReader:
     BATCH_MAX = 256
 
     def __init__(self, queue: int) -> None:
-        self._queue, self._buffer, self._count = queue, (CompletionStruct * self.BATCH_MAX)(), c_size_t()
+        self._queue, self._buffer, self._count = queue, (_header.Completion * self.BATCH_MAX)(), c_size_t()
         # Slicing a char pointer copies four times as fast as string_at.
         self._memory: Any = cast(self._buffer, POINTER(c_char))
 
     def wait(self) -> list[Completion]:
         """Waits for completions."""
-        return self._read_batch(library().queue_next, FOREVER)
+        return self._read_batch(library().queue_next, _header.FOREVER)
 
     def poll(self) -> list[Completion]:
         """Returns the available completions without waiting."""
@@ -38,12 +39,10 @@ class CompletionReader:
 
     def fd(self) -> int:
         """Returns a file descriptor that is readable whenever completions are available."""
-        fd = c_int()
-        check(library().queue_fd(self._queue, byref(fd)))
-        return fd.value
+        return call_for_fd(library().queue_fd, self._queue)
 
     def _read_batch(self, function: Any, timeout: int) -> list[Completion]:
-        size = sizeof(CompletionStruct)
+        size = sizeof(_header.Completion)
         status = function(self._queue, timeout, self._buffer, size, self.BATCH_MAX, byref(self._count))
         if status != Status.ERR_TIMEOUT:
             check(status)

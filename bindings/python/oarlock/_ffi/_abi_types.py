@@ -1,24 +1,12 @@
-"""Basic types and argument checks shared by the ctypes declarations."""
+"""Checks the values that are passed to C, in arguments and in the fields of structs."""
 
 from __future__ import annotations
 
 import ctypes
-import struct
-from ctypes import POINTER, c_char_p, c_int32, c_int64, c_size_t, c_uint32, c_uint64, c_void_p, sizeof
-from typing import Any, ClassVar, Optional
+from ctypes import c_char_p, c_int32, c_int64, c_uint32, c_uint64, sizeof
+from typing import Any, ClassVar
 
 from .._errors import UsageError
-
-C_TYPES: dict[str, Any] = {
-    "u32": c_uint32, "i32": c_int32, "u64": c_uint64, "i64": c_int64, "size": c_size_t, "text": c_char_p, "pointer": c_void_p,
-    "texts": POINTER(c_char_p),
-}  # fmt: skip
-
-
-def struct_fields(text: str) -> list[tuple[str, Any]]:
-    """Parses a comma-separated list of "name type" pairs into ctypes struct fields."""
-    return [(name, C_TYPES[kind]) for name, kind in (member.split() for member in text.split(","))]
-
 
 RANGES = {c_uint32: (0, 2**32 - 1), c_int32: (-(2**31), 2**31 - 1), c_uint64: (0, 2**64 - 1), c_int64: (-(2**63), 2**63 - 1)}
 
@@ -54,53 +42,9 @@ class SizedStruct(ctypes.Structure):
                 raise UsageError(f"{name} must not contain a zero byte: {value!r}")
         super().__init__(sizeof(type(self)), **values)
 
+    @classmethod
+    def type_of(cls, name: str) -> Any:
+        """Returns the ctypes type of a field."""
+        return next(field[1] for field in cls._fields_ if field[0] == name)
+
     _field_types: ClassVar[dict[type, dict[str, Any]]] = {}
-
-
-class ClientOptions(SizedStruct):
-    _fields_ = struct_fields(
-        "struct_size u32, flags u32, servers text, group u64, outstanding_max u32, reserved u32, "
-        "outstanding_bytes_max u64, response_bytes_max u64, dial_timeout i64, silence_max i64, backoff_min i64, "
-        "backoff_max i64, close_timeout i64, waiting_bytes_max u64, cluster text, secret text"
-    )
-
-
-class DeclarationStruct(SizedStruct):
-    _fields_ = struct_fields("struct_size u32, reserved u32, version_min u64, version_max u64, schema texts, schema_count size, level_max u64, has_tables u64")
-
-
-C_TYPES["declaration"] = POINTER(DeclarationStruct)
-
-
-def declaration_pointer(version_min: int, version_max: int, schema: list[bytes], has_tables: bool, level_max: int) -> Any:
-    """Returns a pointer to a new oar_declaration. The pointer keeps the struct and its strings alive."""
-    items = (c_char_p * len(schema))(*schema)
-    declared = DeclarationStruct(version_min=version_min, version_max=version_max, schema=items, schema_count=len(schema), level_max=level_max)
-    declared.has_tables = has_tables
-    return ctypes.pointer(declared)
-
-
-def decode_schema(items: Any, count: int) -> Optional[list[str]]:
-    """Copies a C array of strings. Returns None for NULL."""
-    return [item.decode() for item in items[:count]] if items else None
-
-
-class ServerOptions(SizedStruct):
-    _fields_ = struct_fields(
-        "struct_size u32, flags u32, machine pointer, machine_user_data pointer, pull_flags u32, reserved u32, "
-        "log pointer, log_user_data pointer, log_destroy pointer, log_levels text, program u64, "
-        "result_bytes_max u64, application text, application_version text, pull_declaration declaration, "
-        "former_names texts, former_name_count size, build u64, dialer pointer, dialer_user_data pointer"
-    )
-
-
-class RecordStruct(ctypes.Structure):
-    _fields_ = struct_fields("key pointer, key_len size, value pointer, value_len size, reserved u64")
-
-
-RECORD = struct.Struct("=QQQQQ")
-
-
-# A handle is a number that C declares as a pointer. Output buffers and strings are declared as void pointers, because
-# c_char_p would copy the data and lose the address that oar_free needs.
-HANDLE, HANDLE_OUT, BYTES_OUT, TEXT_OUT, LENGTH_OUT = c_void_p, POINTER(c_void_p), POINTER(c_void_p), POINTER(c_void_p), POINTER(c_size_t)

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple, Optional
 
 from .._blocking import machine_threads
 from .._failures import MACHINE_FAILURES
-from .._ffi import _abi
+from .._ffi import _header
 from .._levels import LEVEL_MAX
 from .._locks import new_future
 from .._machine import Admitter, Entry, StateMachine, Typed, Versioned, _SnapshotBuffer, announce_schema, declaration, make_machine, pull_flags
@@ -91,7 +91,7 @@ def _activate(machine: StateMachine, step: Callable[[str, Call], None]) -> None:
         step("set_version", partial(machine.set_version, declared.version_min))
     if isinstance(machine, Typed) and (items := sorted({item.decode() for item in declared.schema})):
         step("set_schema", partial(machine.set_schema, None, True))
-        step("set_schema", partial(announce_schema, machine, None, LEVEL_MAX << _abi.SCHEMA_LEVEL_SHIFT))
+        step("set_schema", partial(announce_schema, machine, None, LEVEL_MAX << _header.SCHEMA_LEVEL_SHIFT))
         step("change_schema", partial(machine.change_schema, items))
         step("set_schema", partial(machine.set_schema, items, False))
     if isinstance(machine, Versioned):
@@ -126,9 +126,9 @@ def _run_script(machine: StateMachine, script: Script, on_main: Runner, on_snaps
                 step("admit", partial(machine.admit, command), compared=False)
             step("apply", lambda: apply(index, command))
             step("query", lambda: as_result(machine.query(request), "query"))
-        if flags & _abi.PULL_SCHEDULED and (due := step("next_due", machine.next_due)) is not None:
+        if flags & _header.PULL_SCHEDULED and (due := step("next_due", machine.next_due)) is not None:
             step("expire", lambda: machine.expire(COMMANDS + 1, max(due, COMMANDS)), compared=False)
-        if flags & _abi.PULL_STATE_HASH:
+        if flags & _header.PULL_STATE_HASH:
             step("state_hash", machine.state_hash)
         prepared, written = step("prepare_snapshot", machine.prepare_snapshot, compared=False), _SnapshotBuffer()
         step("write_snapshot", lambda: machine.write_snapshot(prepared, written), on_snapshots, compared=False)

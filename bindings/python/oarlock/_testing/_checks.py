@@ -12,7 +12,7 @@ from typing import Any, Optional, Union
 from .. import _lifecycle
 from .._blocking import as_bytes, forbid_on_machine_thread, machine_threads
 from .._callbacks import Callbacks
-from .._ffi import _abi, _abi_testing
+from .._ffi import _abi, _header
 from .._levels import LEVEL_MAX
 from .._machine import StateMachine, declaration, make_machine, pull_flags
 from .._report import CheckFailed, Report, decode_report, translate_option_names
@@ -34,7 +34,7 @@ class _CheckRun(Callbacks):
     ) -> None:
         super().__init__()
         self._reopen = reopen
-        self.vtables: dict[str, _abi_testing.Vtable] = {}
+        self.vtables: dict[str, _header.StateMachine] = {}
         self.factories: dict[str, Callable[..., Any]] = {}
         self.add_program("machine", factory)
         if command is not None:
@@ -46,7 +46,7 @@ class _CheckRun(Callbacks):
         """Creates the callbacks and the factory of one program. ``field`` is "machine" or "previous"."""
         unused = [make_machine(factory)]
         flags, declared = pull_flags(unused[0]), declaration(unused[0])
-        if flags & _abi.PULL_NO_SNAPSHOTS:
+        if flags & _header.PULL_NO_SNAPSHOTS:
             raise TypeError(f"{type(unused[0]).__name__} takes no snapshots, but the check needs them to compare states: implement snapshot and restore")
 
         def new_machine(machine: Any) -> None:
@@ -58,8 +58,8 @@ class _CheckRun(Callbacks):
             machine[0] = self.add(fresh)
 
         if self._reopen is None:
-            self.vtables[field] = self.vtable(flags & ~_abi.PULL_DURABLE, declared)
-        elif flags & _abi.PULL_DURABLE:
+            self.vtables[field] = self.vtable(flags & ~_header.PULL_DURABLE, declared)
+        elif flags & _header.PULL_DURABLE:
             self.vtables[field] = self.vtable(flags, declared)
             self.factories["reopen" if field == "machine" else "previous_reopen"] = partial(self._reopen_after_crash, self._reopen)
         else:
@@ -124,7 +124,7 @@ def run_checks(
     running.pins_hash = True
     try:
         with hosting(LEVEL_MAX), check.interruptible():
-            status, pointer = _abi_testing.run_check(getattr(lib, function), check.vtables, check.factories, settings)
+            status, pointer = _abi.run_check(getattr(lib, function), check.vtables, check.factories, settings)
     finally:
         running.pins_hash = False
         machine_threads.discard(thread)

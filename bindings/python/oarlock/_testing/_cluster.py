@@ -16,7 +16,7 @@ from .._client import Client, client_flags
 from .._config import Config
 from .._consistency import Consistency
 from .._errors import Error, UsageError
-from .._ffi import _abi, _abi_admin, _abi_node, _abi_testing
+from .._ffi import _abi, _header, _inputs
 from .._kinds import Machines
 from .._locks import Mutex
 from .._machine import Machine, StateMachine, declaration, make_machine, pull_flags, worker_flags
@@ -42,18 +42,18 @@ class _ReportingWorker(Worker):
         super().__init__(*arguments)
         self._record_failure = record_failure
         self._begun: set[int] = set()  # The groups that may have a state. The hash of an empty state is allowed to fail.
-        self._handlers = {kind: handler if kind == _abi.WORK_QUERY else self._with_reporting(handler) for kind, handler in self._handlers.items()}
+        self._handlers = {kind: handler if kind == _header.WORK_QUERY else self._with_reporting(handler) for kind, handler in self._handlers.items()}
 
-    def _with_reporting(self, handler: Callable[[_abi.Work], bytes]) -> Callable[[_abi.Work], bytes]:
-        def run(work: _abi.Work) -> bytes:
-            if work.kind in (_abi.WORK_APPLY, _abi.WORK_SNAPSHOT_PREPARE, _abi.WORK_RESTORE):
+    def _with_reporting(self, handler: Callable[[_header.Work], bytes]) -> Callable[[_header.Work], bytes]:
+        def run(work: _header.Work) -> bytes:
+            if work.kind in (_header.WORK_APPLY, _header.WORK_SNAPSHOT_PREPARE, _header.WORK_RESTORE):
                 self._begun.add(work.group)
             try:
                 return handler(work)
             except Error:
                 raise  # The library aborted a snapshot because its server is stopping.
             except BaseException as error:
-                if work.kind != _abi.WORK_STATE_HASH or work.group in self._begun:
+                if work.kind != _header.WORK_STATE_HASH or work.group in self._begun:
                     self._record_failure(error, work.kind)
                 raise
 
@@ -104,12 +104,12 @@ def _name_fields(application: str, former_names: Sequence[str]) -> dict[str, Any
         raise TypeError("former_names must be a list of names, not a str")
     former = [_abi.checked_text(name, "a former name") for name in former_names]
     name = _abi.checked_text(application, "application")
-    return {"application": name, "former_names": _abi_node.string_array(former), "former_name_count": len(former)}
+    return {"application": name, "former_names": _inputs.string_array(former), "former_name_count": len(former)}
 
 
-def _cluster_options(machine: StateMachine, **others: Any) -> _abi_testing.ClusterOptions:
-    return _abi_testing.ClusterOptions(
-        flags=_abi_testing.CLUSTER_PULL, pull_flags=worker_flags(machine), pull_declaration=declaration(machine).pointer(), **others
+def _cluster_options(machine: StateMachine, **others: Any) -> _header.ClusterOptions:
+    return _header.ClusterOptions(
+        flags=_header.CLUSTER_PULL, pull_flags=worker_flags(machine), pull_declaration=declaration(machine).pointer(), **others
     )
 
 
@@ -145,7 +145,7 @@ class _ClusterCore:
             self._factory, self._unused_machine, self._features = factory, machine, (pull_flags(machine), declaration(machine))
 
     def record_failure(self, error: BaseException, kind: int) -> None:
-        if not (self.comparing and kind == _abi.WORK_STATE_HASH):  # The library logs it, and the test has not asked for it.
+        if not (self.comparing and kind == _header.WORK_STATE_HASH):  # The library logs it, and the test has not asked for it.
             self.failures.append(error)
 
     def start(self, server_id: int) -> None:
@@ -296,7 +296,7 @@ class Cluster(Generic[Machine]):
 
             cluster.client().add_voter(cluster.add(), timeout=10)
         """
-        change = _abi_admin.ChangeStruct()
+        change = _header.Change()
         _abi.check(_abi.library().cluster_add(self._core.handle.number, _abi.byref(change)))
         self._servers = max(self._servers, change.id)
         return self._new_member(change, start)
@@ -304,11 +304,11 @@ class Cluster(Generic[Machine]):
     def replace(self, server: ServerOrId, *, start: bool = True) -> Member:
         """Gives a stopped server an empty disk and starts it. To make the server a member again, pass the returned
         Member to ``client.replace``."""
-        change = _abi_admin.ChangeStruct()
+        change = _header.Change()
         _abi.check(_abi.library().cluster_replace(self._core.handle.number, _server_id(server), _abi.byref(change)))
         return self._new_member(change, start)
 
-    def _new_member(self, change: _abi_admin.ChangeStruct, start: bool) -> Member:
+    def _new_member(self, change: _header.Change, start: bool) -> Member:
         if start:
             self._core.start(change.id)
         return Member(change.id, change.address.decode(), bytes(change.store))
@@ -377,7 +377,7 @@ class Cluster(Generic[Machine]):
     def client(self, *, sessionless: bool = False, read_from: ReadFrom = ReadFrom.LEADER) -> Client:
         """Opens a new client, which closes when the cluster does. ``split`` and ``cut`` do not affect clients."""
         _lifecycle.forbid_after_fork()
-        options = _abi.ClientOptions(flags=client_flags(sessionless, read_from))
+        options = _header.ClientOptions(flags=client_flags(sessionless, read_from))
         number = _abi.call_for_handle(_abi.library().cluster_client, self._core.handle.number, _abi.byref(options))
         client = Client._from_handle(number)
         self._core.clients.append(client)
@@ -397,7 +397,7 @@ class Cluster(Generic[Machine]):
     def split(self, *servers: ServerOrId) -> None:
         """Partitions the network between the given servers and all others, in both directions. Servers on the same side
         can still reach each other."""
-        ids = _abi_testing.uint64_array([_server_id(server) for server in servers])
+        ids = _inputs.uint64_array([_server_id(server) for server in servers])
         _abi.check(_abi.library().cluster_split(self._core.handle.number, ids, len(servers)))
 
     def cut(self, sender: ServerOrId, receiver: ServerOrId) -> None:
