@@ -60,6 +60,9 @@ LEVEL_ZERO_WORK = _header.WORK_APPLY | _header.WORK_EXPIRE | _header.WORK_RESTOR
 PARTIAL_SECONDS = 0.02
 CHUNK_BYTES = 256 << 10  # Snapshot data is passed to and from the library in chunks of this size.
 
+_OK, _ERR_ARGUMENT = Status.OK, Status.ERR_ARGUMENT  # Up to Python 3.11, looking a member up costs as much as a call.
+_NOT_EXECUTED = _header.NOT_EXECUTED.to_bytes(4, sys.byteorder)
+
 
 class SnapshotWriter(io.RawIOBase):
     """Writes a snapshot to the library, buffering small writes."""
@@ -223,7 +226,7 @@ def report_not_yet(answer: NotYet) -> None:
 
 def encode_results(results: list[bytes], not_executed: int = 0) -> bytes:
     """Encodes the output of a batch: the lengths of the results, followed by the results."""
-    return array("I", [*map(len, results), *repeat(_header.NOT_EXECUTED, not_executed)]).tobytes() + b"".join(results)
+    return b"".join([array("I", [*map(len, results)]), _NOT_EXECUTED * not_executed, *results])
 
 
 def apply_partially(machine: StateMachine, entries: list[EntryFields]) -> list[bytes]:
@@ -254,7 +257,7 @@ OUTCOME_HEAD = struct.Struct("=iI")  # The outcome of a query in a batch begins 
 def answer_queries(machine: StateMachine, queries: list[EntryFields], seconds: float, hand_over: Callable[[int, bytes, int], int]) -> bytes:
     """Runs queries until the batch must end, and returns the outcome of the last one. Each earlier one goes to
     ``hand_over`` at once, because the next query may be slow."""
-    ok, now = Status.OK, time.monotonic
+    ok, now = _OK, time.monotonic
     size, end, left = 0, now() + seconds, len(queries)
     for _, _, _, request in queries:
         try:
@@ -275,9 +278,9 @@ def answer_queries(machine: StateMachine, queries: list[EntryFields], seconds: f
 def decode_entries(work: _header.Work) -> list[EntryFields]:
     """Decodes a batch, which consists of the entry headers followed by their commands, in order and without padding.
     Each header field is read for all entries at once, which avoids a Python loop and halves the decoding time."""
-    data, count = _abi.string_at(work.data, work.data_len), work.entry_count
+    data, count = _abi.bytes_at(work.data, work.data_len), work.entry_count
     if count == 1:  # One caller waits for each such batch, and the setup below would take most of its time.
-        index, term, entry_time, *_ = _abi.ENTRY.unpack_from(data)
+        index, term, entry_time, _, _, _ = _abi.ENTRY.unpack_from(data)
         return [(index, term, entry_time, data[_abi.ENTRY.size :])]
     read = io.BytesIO(data).read
     words, step = array("q", read(count * _abi.ENTRY.size)), _abi.ENTRY.size // 8
@@ -385,16 +388,16 @@ class Worker(threading.Thread):
         local, host = running.__dict__, self._host
         while True:
             status = work_next(server, kinds, _header.FOREVER, pointer)
-            if status == Status.ERR_TIMEOUT:
+            if status != _OK and status == Status.ERR_TIMEOUT:
                 continue
-            if status != Status.OK or work.kind == _header.WORK_CLOSED:
+            if status != _OK or work.kind == _header.WORK_CLOSED:
                 return
             local["host_level"] = level = work.level
             if level or work.kind & LEVEL_ZERO_WORK:
                 host.call = work.group, level
             status, data = self._execute(work, marked)
             host.call, host.entries = None, ()
-            if work_done(server, work.id, status, data, len(data)) == Status.ERR_ARGUMENT:
+            if work_done(server, work.id, status, data, len(data)) == _ERR_ARGUMENT:
                 # The library rejected the response, which is a bug in this package. The work item is still open, so
                 # report it as failed.
                 text = lib.last_error()
@@ -413,7 +416,7 @@ class Worker(threading.Thread):
                 return Status.ERR_NOT_YET, b""
             if marked:
                 report_changed(marked)
-            return Status.OK, data
+            return _OK, data
         except BaseException as error:
             if work.kind == _header.WORK_QUERY:
                 return Status.ERR_STATE_MACHINE, query_failure(error)
@@ -453,7 +456,7 @@ class Worker(threading.Thread):
         if work.entry_count:
             hand_over = functools.partial(_abi.library().work_answer, self._server, work.id)
             return answer_queries(self._machine_at(work), decode_entries(work), work.time / 1e9, hand_over)
-        request = _abi.string_at(work.data, work.data_len) if work.data_len else b""
+        request = _abi.bytes_at(work.data, work.data_len) if work.data_len else b""
         return as_result(self._machine_at(work).query(request), "query")
 
     def _rows(self, work: _header.Work) -> bytes:

@@ -107,6 +107,19 @@ def library() -> Library:
 
 # ---- Calling ----
 
+_PENDING = Status.ERR_PENDING  # Up to Python 3.11, looking a member up costs as much as a call.
+
+_origin = ctypes.c_char()
+_origin_address = addressof(_origin)
+_memory: Any = ctypes.pointer(_origin)
+
+
+def bytes_at(address: int, length: int) -> bytes:
+    """Copies memory. Slicing a pointer takes half the time of ``string_at``, which calls a C function."""
+    start = address - _origin_address
+    data: bytes = _memory[start : start + length]
+    return data
+
 
 def _decode_text(raw: Optional[bytes]) -> str:
     return (raw or b"").decode("utf-8", "replace")
@@ -208,12 +221,12 @@ def start_and_wait(start: Any, arguments: tuple[Any, ...], interval: int, index:
     try:
         # The library writes the handle into `call`, so an interrupt right after the C function cannot lose it.
         check(start(*arguments, byref(call)), lib)
-        while (status := lib.call_wait(call, interval, byref(result), byref(length))) == Status.ERR_PENDING:
+        while (status := lib.call_wait(call, interval, byref(result), byref(length))) == _PENDING:
             pass
         check(status, lib)
         if index is not None:
             check(lib.call_index(call, byref(index)), lib)
-        return string_at(result, length.value) if result else b""
+        return bytes_at(result.value, length.value) if result.value else b""
     finally:
         if call:
             lib.call_free(call)

@@ -44,7 +44,7 @@ class CompletionReader:
     def _read_batch(self, function: Any, timeout: int) -> list[Completion]:
         size = sizeof(_header.Completion)
         status = function(self._queue, timeout, self._buffer, size, self.BATCH_MAX, byref(self._count))
-        if status != Status.ERR_TIMEOUT:
+        if status and status != Status.ERR_TIMEOUT:
             check(status)
         memory, base = self._memory, addressof(self._buffer)
         return [
