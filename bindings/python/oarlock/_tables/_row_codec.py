@@ -17,8 +17,8 @@ from .._values._attrs import is_cache
 from .._values._codecs import encoder
 from .._values._forms import member_names
 from .._values._generator import (
-    Source, counting_lines, dict_of, first_of, header_of, indented, is_class, key_type, listed, packing_cases, parsing_cases, scalar_classes,
-    setting_lines, unpacking_lines,
+    COUNTED_LOOP, Source, counting_lines, dict_of, first_of, header_of, indented, is_class, key_type, listed, packing_cases, parsing_cases,
+    scalar_classes, setting_lines, unpacking_lines,
 )  # fmt: skip
 from .._values._objects import attributes_of, slots_of
 from .._values._records import EXTRA, FIELDS_SET, MODEL_SLOTS
@@ -266,8 +266,8 @@ class Readers:
             return [*itertools.chain.from_iterable(map(self._lines, t.children, items)), f"value = {listed(items)}"]
         cls, body = self._source.constant(t.container or t.cls), self._lines(t.children[0], "item")
         if t.cls is dict:
-            return [f"value = {cls}()", "for _ in range(count):", *indented([*self._lines(_keys_of(t), "key"), *body, "value[key] = item"])]
-        loop = ["value = []", "for _ in range(count):", *indented([*body, "value.append(item)"])]
+            return [f"value = {cls}()", COUNTED_LOOP, *indented([*self._lines(_keys_of(t), "key"), *body, "value[key] = item"])]
+        loop = ["value = []", COUNTED_LOOP, *indented([*body, "value.append(item)"])]
         if t.container is collections.deque:
             return ["maxlen, at = unpack_at(data, at, 0)", "count -= 1", *loop, f"value = {cls}(value, maxlen)"]
         return loop if t.cls is list else [*loop, "value = tuple(value)"]

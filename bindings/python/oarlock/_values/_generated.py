@@ -16,7 +16,8 @@ from ._after_restore import marked_names
 from ._codecs import Convert, Rules, decoder
 from ._generated_packers import Packers, head_of_fields, is_generated
 from ._generator import (
-    Source, counting_lines, dict_of, first_of, indented, key_type, listed, parsing_cases, scalar_classes, setting_lines, unpacking_lines,
+    COUNTED_LOOP, Source, counting_lines, dict_of, first_of, indented, key_type, listed, own_fields, parsing_cases, scalar_classes,
+    setting_lines, unpacking_lines,
 )  # fmt: skip
 from ._records import FIELDS_SET
 from ._types import SCALARS, Field, Type
@@ -199,8 +200,14 @@ class _Reader:
 
     def _read_set_fields(self, model: Type, t: Type, depth: int) -> str:
         """Accepts only a short list of the model's own keys, because ``setting_lines`` caches it."""
-        value, keys = self._read_items(t, depth), self._source.constant(frozenset(model.keys.values()))
+        self._check_expected()
+        start, constant = len(self._lines), self._source.constant
+        value, keys = self._read_items(t, depth), constant(frozenset(model.keys.values()))
         self._lines.append(f"if len({value}) > len({keys}) or not {keys}.issuperset({value}): return None")
+        # If all fields are set, one comparison replaces the reading of their keys.
+        every = sorted(field.key for field in own_fields(model))
+        is_complete = f"data[at : (end := at + {constant(len(pack(every)))})] == {constant(pack(every))}"
+        self._end_block(start, f"if {is_complete}: {value}, at = {constant(tuple(every))}, end", "else:")
         return value
 
     def _read_items(self, t: Type, depth: int) -> str:
@@ -215,7 +222,7 @@ class _Reader:
         row = self.values[first] if len(self.values) == first + 1 else listed(self.values[first:])
         del self.values[first:]
         self._lines.append(f"{value}[{key}] = {row}" if is_dict else f"{value}.append({row})")
-        self._end_block(start, *counting_lines(t), f"{value} = {'{}' if is_dict else '[]'}", "for _ in range(count):")
+        self._end_block(start, *counting_lines(t), f"{value} = {'{}' if is_dict else '[]'}", COUNTED_LOOP)
         if (typed_key, item) == (key, row):
             return f"tuple({value})" if t.cls is tuple else value
         if is_dict:
@@ -225,7 +232,7 @@ class _Reader:
     def _check_expected(self) -> None:
         if self._expected:
             constant = self._source.constant
-            self._lines += f"if not data.startswith({constant(self._expected)}, at): return None", f"at += {constant(len(self._expected))}"
+            self._lines.append(f"if data[at : (at := at + {constant(len(self._expected))})] != {constant(self._expected)}: return None")
             self._expected = b""
 
     def function(self, name: str, expressions: Iterable[str], tail: bytes = b"") -> Callable[[bytes], Optional[Values]]:

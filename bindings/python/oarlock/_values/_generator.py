@@ -38,8 +38,11 @@ _GLOBALS = {
     "pack": pack, "pack_header": pack_header, "unpack_at": unpack_at, "length_at": length_at,
     "SMALL": [pack(number) for number in range(256)], "TEXT_HEADS": [pack("x" * n).removesuffix(b"x" * n) for n in range(256)],
     "TUPLE_HEADS": [pack_header("list", length) for length in range(COPIED_TUPLE_MAX + 1)],
+    "ROUNDS": [(None,) * count for count in range(16)],
     "uint16": struct.Struct(">BH").pack, "uint32": struct.Struct(">BI").pack, "float64": struct.Struct(">Bd").pack,
 }  # fmt: skip
+
+COUNTED_LOOP = "for _ in ROUNDS[count] if count < 16 else range(count):"  # Making a range costs as much as reading an item.
 
 Case = tuple[str, str]  # A condition, and the expression that applies under it.
 
