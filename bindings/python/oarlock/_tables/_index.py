@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import datetime
 import enum
+import functools
 import operator
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
@@ -27,6 +28,12 @@ SAMPLE_DISTANCE = 256  # A load merges about the square of this number of entrie
 
 def stored_in(entry: bytes) -> bytes:
     return entry[-2 - (entry[-2] << 7 | entry[-1]) : -2]
+
+
+@functools.cache
+def _packed_length(length: int) -> bytes:
+    """It has 7 bits in each byte, so that it needs no escape."""
+    return bytes(divmod(length, 128))
 
 
 def _has_aliases(t: Type) -> bool:
@@ -68,7 +75,7 @@ class Index:
         self._value_writers = list(writers(self.time_kinds))
         self._write_values = self._write_each if len(names) > 1 else self._value_writers[0]
         self.values_of = operator.attrgetter(*names)
-        self.entries = Records(bytes, has_sum=False)  # An entry is its own key.
+        self.entries = Records(bytes, is_index=True)  # An entry is its own key.
         # While these stay, so do the entries of all records: the values in older rows, the names of members with aliases,
         # and the order of enums.
         own = {path: default.data for path, default in declared.defaults.items()}
@@ -104,8 +111,8 @@ class Index:
         return b"".join([write(value) for write, value in zip(self._value_writers, values)])
 
     def entry(self, stored: bytes, values: Any) -> bytes:
-        """Takes the result of ``values_of``. The length has 7 bits in each byte, so that it needs no escape."""
-        return escaped(self._write_values(values)) + stored + bytes(divmod(len(stored), 128))
+        """Takes the result of ``values_of``."""
+        return escaped(self._write_values(values)) + stored + _packed_length(len(stored))
 
     def note(self, record: bytes, row: Any) -> None:
         """Notes the values of an object, if its record is sure to have the same."""
@@ -126,7 +133,9 @@ class Index:
 
     def move(self, old: bytes, new: bytes) -> None:
         """Replaces an entry. Empty bytes stand for none."""
-        if old and old != new:
+        if old == new:
+            return
+        if old:
             self.entries.replace(old, old, b"")
-        if new and old != new:
+        if new:
             self.entries.replace(new, b"", new)

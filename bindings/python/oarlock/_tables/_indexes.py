@@ -49,8 +49,9 @@ class Indexes:
         self.rules = NEWEST  # Call ``use`` after a change.
         self._shape, self._records = Shape(), Records(key_of)
         self._indexes: dict[Names, Index] = {}  # The declared ones.
+        self.declared: list[Index] = []  # The same ones. Rows lets each ``note`` its objects, which saves ``settle`` the decoding.
         self._open: dict[Names, _OpenIndex] = {}
-        self.written: dict[bytes, bytes] = {}  # The first record of each key that the command has written, while ``is_in_use``.
+        self.written: dict[bytes, tuple[bytes, bytes]] = {}  # The first and the last record of each written key, while ``is_in_use``.
         self.used: Optional[UsedRows] = None  # It exists while an index is open.
         self.is_in_use = bool(declared.indexes)
         self.advice: set[str] = set()  # The texts for the server's status.
@@ -71,6 +72,7 @@ class Indexes:
 
     def _adopt(self, shape: Shape, records: Records, indexes: dict[Names, Index]) -> None:
         self._shape, self._records, self._indexes = shape, records, indexes
+        self.declared = list(indexes.values())
 
     def saved(self) -> Callable[[], None]:
         """Returns a function that undoes a ``use`` with other records, and reads no row."""
@@ -133,7 +135,7 @@ class Indexes:
         """Returns the records for a loop outside a command."""
         if self._indexes.get(span.by) is not index:
             index = copy.copy(index)  # It may be open in a command on another thread.
-            index.entries = Records(bytes, has_sum=False)
+            index.entries = Records(bytes, is_index=True)
             self._build([index], self._records, never_stop)
         parts = self._select(span, index, bounds, {}) if index.missing_kinds or index.time_kinds else [bounds]
         return filter(None, map(self._records.get, map(stored_in, entries_in(index, parts, span.reverse))))
@@ -165,7 +167,7 @@ class Indexes:
         for stored in opened.pending:
             old = opened.placed.get(stored)
             if old is None:
-                old = self._entry_of_record(index, self.written[stored] if stored in self.written else self._records.get(stored))
+                old = self._entry_of_record(index, self.written[stored][0] if stored in self.written else self._records.get(stored))
             new = opened.placed[stored] = self._entry_of_object(index, stored, kept[stored]) if stored in kept else b""
             if new != old:
                 index.move(old, new)
@@ -227,11 +229,6 @@ class Indexes:
 
     # ---- Writing ----
 
-    def note(self, record: bytes, row: Any) -> None:
-        """Takes an object that a command has just decoded from a record, or written as one. That saves ``settle`` the decoding."""
-        for index in self._indexes.values():
-            index.note(record, row)
-
     def _note_decoded(self, record: bytes, stored: bytes) -> None:
         row = self._decode(record, stored)
         for index in self._indexes.values():
@@ -245,24 +242,23 @@ class Indexes:
     def settle(self) -> None:
         """Gives the declared indexes the entries of the present records, and closes all open ones."""
         written, opened = self.written, self._open
-        self.written, self._open, self.is_in_use = {}, {}, bool(self._indexes)
-        if self.used is not None:
+        self.written = {}
+        if opened:
+            self._open, self.is_in_use = {}, bool(self._indexes)
             self.forget_used_rows()
-        for stored, old in written.items() if self._indexes else ():
-            new = self._records.get(stored)
-            if new == old:
-                continue
-            for names, index in self._indexes.items():
-                if names not in opened or stored not in opened[names].placed:
-                    for record in old, new:
-                        if record and record not in index.noted:
-                            self._note_decoded(record, stored)
+        for index in self.declared:
+            noted, placed = index.noted, opened[index.names].placed if opened and index.names in opened else {}
+            for stored, (old, new) in written.items():
+                if old != new and stored not in placed:
+                    if old and old not in noted:
+                        self._note_decoded(old, stored)
+                    if new and new not in noted:
+                        self._note_decoded(new, stored)
                     index.follow(stored, old, new)
-        for index in self._indexes.values():
+            for stored, entry in placed.items():
+                index.move(entry, self._entry_of_record(index, self._records.get(stored)))
+        for index in self.declared:
             index.noted.clear()
-        for names, each in opened.items():
-            for stored, entry in each.placed.items() if names in self._indexes else ():
-                each.index.move(entry, self._entry_of_record(each.index, self._records.get(stored)))
 
     def clear(self) -> list[Records]:
         """Must precede the clearing of the records. Returns the entries, for ``put_back``."""
