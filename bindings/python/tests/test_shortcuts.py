@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import itertools
 import random
 import warnings
 from collections import defaultdict
@@ -10,6 +11,7 @@ from dataclasses import dataclass, field, is_dataclass, make_dataclass
 from decimal import Decimal
 from typing import Any, Optional
 
+import pydantic
 import pytest
 from conftest import SEED, TIMEOUT, wait_until
 from generated_calls import OTHERS, Calls, as_query, changed, damaged, edged, execute, outcome, without_argument
@@ -261,6 +263,23 @@ def test_a_generated_argument_is_refused_or_gets_a_warning_exactly_if_it_would_a
         assert (is_refused or bool(caught)) == is_changed, value
         outcomes.add(is_changed)
     assert seed > 5 or outcomes == {False, True}
+
+
+class Sparse(pydantic.BaseModel):
+    size: int = 0
+    name: str = ""
+    is_new: bool = False
+
+
+def test_the_readers_of_calls_and_answers_keep_each_choice_of_set_fields():
+    given = {"size": 1, "name": "a", "is_new": True}
+    choices = [set(names) for count in range(4) for names in itertools.combinations(given, count)]
+    random.Random(SEED).shuffle(choices)
+    client = OneReplica(holder(list[Sparse], []), "level 3")
+    with client.connect() as proxy:
+        returned = proxy.put([Sparse(**{name: given[name] for name in names}) for names in choices])
+    assert is_usual(client.replica, client.commands[-1])
+    assert [each.model_fields_set for each in client.replica.state.value] == [each.model_fields_set for each in returned] == choices
 
 
 def test_a_batch_of_usual_calls_ends_at_its_limits():
