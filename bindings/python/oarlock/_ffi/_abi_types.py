@@ -45,6 +45,6 @@ class SizedStruct(ctypes.Structure):
     @classmethod
     def type_of(cls, name: str) -> Any:
         """Returns the ctypes type of a field."""
-        return next(field[1] for field in cls._fields_ if field[0] == name)
+        return {field[0]: field[1] for field in cls._fields_}[name]
 
     _field_types: ClassVar[dict[type, dict[str, Any]]] = {}
