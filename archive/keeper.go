@@ -41,7 +41,7 @@ type keeper struct {
 func (s *shift) keep(ctx context.Context, damaged map[string]error) error {
 	k := &keeper{shift: s, objects: s.newObjectReader(), damaged: damaged}
 	s.listedRound = 0 // The listing with which the archiver has resumed also serves the first round.
-	for pause := s.Interval; ; {
+	for pauses := clock.NewBackoff(s.Interval, retryIntervals*s.Interval); ; {
 		again, err := k.round(ctx)
 		wait := s.upkeepPeriod(upkeepIntervals)
 		if s.isShard() {
@@ -54,13 +54,12 @@ func (s *shift) keep(ctx context.Context, damaged map[string]error) error {
 			return errStopped
 		}
 		if err != nil { // back off and ignore wakeKeeper: each attempt can cost the cluster a snapshot
-			if !clock.Sleep(ctx, pause) {
+			if !clock.Sleep(ctx, pauses.Next()) {
 				return errStopped
 			}
-			pause = min(2*pause, retryIntervals*s.Interval)
 			continue
 		}
-		pause = s.Interval
+		pauses.Reset()
 		if again {
 			continue
 		}

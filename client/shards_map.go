@@ -103,7 +103,7 @@ func (h *hub) lookUp(g *clientcore.GroupCore) {
 func (s *Shards) reloadWhileDoubted() {
 	h := s.hub
 	timeout := h.dialer().Timeout()
-	for pause := reloadPauseMin; ; pause = min(2*pause, reloadPauseMax) {
+	for pauses := clock.NewBackoff(reloadPauseMin, reloadPauseMax); ; {
 		h.mu.Lock()
 		again := s.doubted && s.deleted == nil
 		s.doubted, s.reloading = false, again
@@ -119,9 +119,9 @@ func (s *Shards) reloadWhileDoubted() {
 			changed, _ = s.reload(raft.Linearizable, timeout)
 		}
 		if changed {
-			pause = reloadPauseMin
+			pauses.Reset()
 		}
-		if !clock.Sleep(h.open, pause) {
+		if !clock.Sleep(h.open, pauses.Next()) {
 			return
 		}
 	}

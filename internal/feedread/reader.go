@@ -68,9 +68,10 @@ type Reader struct {
 	sourceMu  sync.Mutex // held during each use of the source
 
 	position position
-	state    *stateReader // reads the snapshot that Next last returned; nil if that was not a snapshot
-	attempt  chan outcome // receives the outcome of the running attempt; nil if there is none
-	delay    time.Duration
+	state    *stateReader  // reads the snapshot that Next last returned; nil if that was not a snapshot
+	attempt  chan outcome  // receives the outcome of the running attempt; nil if there is none
+	delay    time.Duration // before the next attempt
+	delays   clock.Backoff
 	failure  error // the latest Temporary since the last success
 
 	logger   *slog.Logger
@@ -83,6 +84,7 @@ var errClosed = fmt.Errorf("%w: the feed was closed", wire.ErrClosed)
 // New returns a Reader that also ends when owner is done, with that context's cause.
 func New(owner context.Context, source Source, from uint64, o feed.Options) *Reader {
 	r := &Reader{source: source, snapshots: o.Snapshot, undone: o.Undone, position: position{from: max(from, 1), chain: o.Chain}}
+	r.delays = clock.NewBackoff(retryDelayMin, retryDelayMax)
 	r.logger = slog.New(cmp.Or(o.Log, slog.DiscardHandler))
 	if from == feed.Now && o.Snapshot {
 		r.position.snapshotMin = feed.Now
@@ -141,7 +143,7 @@ func (r *Reader) noteFailure(err error) {
 	if r.failure == nil {
 		r.failedAt = time.Now()
 	}
-	r.failure, r.delay = err, min(max(2*r.delay, retryDelayMin), retryDelayMax)
+	r.failure, r.delay = err, r.delays.Next()
 	if !r.warned && r.ctx.Err() == nil && time.Since(r.failedAt) >= warnAfter {
 		r.warned = true
 		r.logger.Warn("no server can serve the feed; still trying", "error", err)
@@ -160,6 +162,7 @@ func (r *Reader) accept(o outcome) ([]feed.Item, error) {
 		r.logger.Info("the feed continues")
 	}
 	r.failure, r.delay, r.warned = nil, 0, false
+	r.delays.Reset()
 	if o.err != nil {
 		return nil, o.err
 	}

@@ -84,7 +84,7 @@ func (*addressBook) CheckAddress(address string) error { return tcp.CheckAddress
 // may have moved there without a change of the membership. Such an address has no id, so the server there is asked.
 func (s *Server) searchAt(ctx context.Context, book *addressBook, dialer remote.Dialer, address string) {
 	disconnected := func(p transport.PeerStatus) bool { return !p.Connected }
-	for pauses := newBackoff(searchPauseMin, searchPauseMax); clock.Sleep(ctx, pauses.next()); {
+	for pauses := clock.NewBackoff(searchPauseMin, searchPauseMax); clock.Sleep(ctx, pauses.Next()); {
 		if !slices.ContainsFunc(book.Status().Peers, disconnected) {
 			continue
 		}

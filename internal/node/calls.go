@@ -25,7 +25,7 @@ func (n *Node) Propose(ctx context.Context, command []byte) ([]byte, error) {
 // The query is never forwarded: callers may rely on the local state machine being up to date when Query returns.
 func (n *Node) Query(ctx context.Context, query []byte, consistency ...raft.Consistency) ([]byte, error) {
 	// This loop does not use retry, because each call that is open while a goroutine waits slows down concurrent readers.
-	for delays := newBackoff(retryDelayMin, retryDelayMax); ; {
+	for delays := clock.NewBackoff(retryDelayMin, retryDelayMax); ; {
 		run := n.current.Load()
 		var result []byte
 		err := errWaiting
@@ -43,7 +43,7 @@ func (n *Node) Query(ctx context.Context, query []byte, consistency ...raft.Cons
 		if len(consistency) == 1 {
 			consistency = []raft.Consistency{wire.ResumeAfter(consistency[0], err)}
 		}
-		if final := n.awaitQueryRetry(ctx, run, delays.next(), err); final != nil {
+		if final := n.awaitQueryRetry(ctx, run, delays.Next(), err); final != nil {
 			return result, final
 		}
 	}
@@ -119,7 +119,7 @@ func (r *serverRun) awaitCatchUp(ctx context.Context) error {
 
 // confirmCatchUp repeats a barrier until it succeeds or the server stops.
 func (r *serverRun) confirmCatchUp() {
-	for delays := newBackoff(retryDelayMin, retryDelayMax); ; {
+	for delays := clock.NewBackoff(retryDelayMin, retryDelayMax); ; {
 		// Treat a quarantined server as caught up, although it refuses barriers. Its application must keep running, because
 		// the group needs its vote.
 		if err := health.Barrier(context.Background(), r.Server, raft.DefaultGroup); err == nil || errors.Is(err, wire.ErrQuarantined) {
@@ -128,7 +128,7 @@ func (r *serverRun) confirmCatchUp() {
 		select {
 		case <-r.Done():
 			return
-		case <-time.After(delays.next()):
+		case <-time.After(delays.Next()):
 		}
 	}
 	r.markCaughtUp()

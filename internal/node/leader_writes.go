@@ -39,12 +39,12 @@ func (n *Node) ProposeAsLeader(ctx context.Context, command []byte) (result []by
 	if term == 0 {
 		return nil, n.notLeaderError(0)
 	}
-	for delays := newBackoff(retryDelayMin, retryDelayMax); ; {
+	for delays := clock.NewBackoff(retryDelayMin, retryDelayMax); ; {
 		result, err = s.ProposeIn(ctx, server.Proposal{Group: raft.DefaultGroup, Term: term, Command: command})
 		if err == nil || wire.ClassOf(err) != wire.ClassRefused {
 			return result, err
 		}
-		again := isTemporary(err) && clock.Sleep(ctx, delays.next())
+		again := isTemporary(err) && clock.Sleep(ctx, delays.Next())
 		switch {
 		case n.leaderTerm() != term:
 			return nil, n.notLeaderError(term)

@@ -11,16 +11,6 @@ import (
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
-func TestBackoffDoublesUpToItsLimitAndBeginsAgainAfterAReset(t *testing.T) {
-	delays := newBackoff(3, 20)
-	for range 2 {
-		for _, want := range []time.Duration{3, 6, 12, 20, 20} {
-			require.Equal(t, want, delays.next())
-		}
-		delays.reset()
-	}
-}
-
 func TestRetryDoublesItsDelayUntilTheContextEnds(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 800*time.Millisecond)

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/system/clock"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
@@ -41,12 +42,14 @@ type peer struct {
 	digest      uint64 // what the peer has last reported
 	hasList     bool   // digest is known; a server of 0.11.0 reports none
 
-	askAt time.Time
-	pause time.Duration
+	askAt  time.Time
+	pauses clock.Backoff
 
 	awaitedUntil time.Time
 	hasCaused    bool // a message of the peer has made clients wait. That happens once, because it may never hear this server
 }
+
+func newPeer() *peer { return &peer{pauses: clock.NewBackoff(askPauseMin, askPauseMax)} }
 
 // NewExchange returns an Exchange whose clients wait.
 func NewExchange(keeper *Keeper) *Exchange {
@@ -69,7 +72,7 @@ func (e *Exchange) IsHeard(id raft.ServerID) bool { return (*e.heard.Load())[id]
 
 func (e *Exchange) peer(id raft.ServerID) *peer {
 	if e.peers[id] == nil {
-		e.peers[id] = new(peer)
+		e.peers[id] = newPeer()
 	}
 	return e.peers[id]
 }
@@ -86,7 +89,8 @@ func (e *Exchange) NoteMessage(now time.Time, m *raft.Message) bool {
 		return false
 	}
 	p.hasCaused, p.awaitedUntil = true, now.Add(holdMax)
-	p.askAt, p.pause = now, 0
+	p.askAt = now
+	p.pauses.Reset()
 	e.publish(now)
 	return true
 }
@@ -112,7 +116,8 @@ func (e *Exchange) Plan(now time.Time, peers []transport.PeerStatus) (asks []Ask
 		e.noteLink(now, p, link)
 		differs := p.hasList && p.digest != view.Digest
 		if differs && hasChanged {
-			p.askAt, p.pause = now, 0
+			p.askAt = now
+			p.pauses.Reset()
 		}
 		isAboutToConnect := p.hasCaused && p.isAwaited(now)
 		if !link.Connected && !isAboutToConnect {
@@ -120,8 +125,7 @@ func (e *Exchange) Plan(now time.Time, peers []transport.PeerStatus) (asks []Ask
 		}
 		if !now.Before(p.askAt) {
 			asks = append(asks, Ask{To: raft.Member{ID: link.ID, Store: link.Store}, Notice: noticeOf(view, differs)})
-			p.pause = min(max(2*p.pause, askPauseMin), askPauseMax)
-			p.askAt = now.Add(p.pause)
+			p.askAt = now.Add(p.pauses.Next())
 		}
 		pause = min(pause, p.askAt.Sub(now))
 	}
@@ -148,7 +152,7 @@ func bestLinks(peers []transport.PeerStatus) map[raft.ServerID]transport.PeerSta
 func (e *Exchange) noteLink(now time.Time, p *peer, link transport.PeerStatus) {
 	switch {
 	case p.isConnected && !link.Connected: // The peer may return with another list.
-		*p = peer{}
+		*p = *newPeer()
 	case p.hasCaused:
 	case link.Error != "":
 		p.awaitedUntil = time.Time{}
@@ -209,9 +213,11 @@ func (e *Exchange) Receive(now time.Time, from raft.ServerID, n *wire.Revocation
 	differs := n != nil && n.Digest != view.Digest
 	switch {
 	case !differs:
-		p.askAt, p.pause = now.Add(askPauseMax), 0
+		p.askAt = now.Add(askPauseMax)
+		p.pauses.Reset()
 	case isNews:
-		p.askAt, p.pause = now, 0
+		p.askAt = now
+		p.pauses.Reset()
 	}
 	e.publish(now)
 	return noticeOf(view, differs), nil

@@ -1,4 +1,4 @@
-// Package clock has a sleep and a periodic loop that the caller can end.
+// Package clock has a sleep and a periodic loop that the caller can end, and the delays of a retry loop.
 package clock
 
 import (

@@ -10,6 +10,8 @@ import (
 	"log/slog"
 	"sync"
 	"time"
+
+	"github.com/oarlock/oarlock/internal/system/clock"
 )
 
 const (
@@ -53,8 +55,9 @@ type Queue struct {
 	lostLines    uint64     // the total number of lost lines
 	unreported   lossReport // the lost lines that no notice has reported yet
 	lastNoticeAt time.Time
-	retryTimer   *time.Timer // non-nil from a failed write until the next successful one
-	retryDelay   time.Duration
+	retryTimer   *time.Timer   // non-nil from a failed write until the next successful one
+	retryDelay   time.Duration // that of retryTimer
+	retryDelays  clock.Backoff
 	retryDue     bool // true once the retry timer has fired
 }
 
@@ -251,7 +254,7 @@ func (q *Queue) finishWrite(l queuedLine, reported lossReport, err error) {
 	}
 	if q.retryTimer != nil { // The handler works again.
 		q.retryTimer.Stop()
-		q.retryTimer, q.retryDelay = nil, 0
+		q.retryTimer = nil
 	}
 }
 
@@ -261,12 +264,12 @@ func (q *Queue) scheduleRetry() {
 	if q.closed {
 		return
 	}
-	if q.retryTimer != nil {
-		if !q.retryTimer.Stop() { // The timer has fired and that attempt failed, so double the delay.
-			q.retryDelay = min(2*q.retryDelay, retryMax)
-		}
+	if q.retryTimer == nil {
+		q.retryDelays = clock.NewBackoff(retryMin, retryMax)
+		q.retryDelay = q.retryDelays.Next()
+	} else if !q.retryTimer.Stop() { // The timer has fired, and that attempt has failed.
+		q.retryDelay = q.retryDelays.Next()
 	}
-	q.retryDelay = max(q.retryDelay, retryMin)
 	q.retryTimer = time.AfterFunc(q.retryDelay, func() {
 		q.mu.Lock()
 		defer q.mu.Unlock()
