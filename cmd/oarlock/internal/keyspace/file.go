@@ -167,12 +167,12 @@ func (r *objectReader) readPair() (pair Pair, err error) {
 		if token == json.Delim('}') {
 			break
 		}
-		var raw json.RawMessage
-		if err == nil {
-			err = r.decoder.Decode(&raw)
-		}
 		if err != nil {
-			return pair, r.explain(err)
+			return pair, r.explain(err, len(fields) > 0)
+		}
+		var raw json.RawMessage
+		if err := r.decoder.Decode(&raw); err != nil {
+			return pair, r.explain(err, false)
 		}
 		if err := addField(fields, token.(string), raw); err != nil {
 			return pair, err
@@ -190,24 +190,32 @@ func (r *objectReader) readPair() (pair Pair, err error) {
 	return pair, err
 }
 
-// explain adds the correction to an error of the decoder inside an object.
-func (r *objectReader) explain(err error) error {
+// validText matches the valid beginning of a text. Capture group 1 is the backslash or control character that ends it, if any.
+var validText = regexp.MustCompile(`^"(?:[^"\\\x00-\x1f]|\\["\\/bfnrt]|\\u[[:xdigit:]]{4})*([^"])?`)
+
+// explain adds the correction to an error of the decoder inside an object. It looks at the input, because the decoder's errors
+// differ only in their wording. followsField says that the decoder has expected another field, or the closing brace.
+func (r *objectReader) explain(err error, followsField bool) error {
+	var flaw string
+	if match := validText.FindSubmatch(r.unread()); match != nil {
+		flaw = string(match[1])
+	}
 	found, _ := utf8.DecodeRune(r.unread())
 	_, isSyntax := errors.AsType[*json.SyntaxError](err)
-	switch text := err.Error(); {
+	switch {
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
 		return errors.New("the object has no closing }; check that the file is complete")
 	case !isSyntax:
 		return err
-	case strings.Contains(text, "escape"):
+	case flaw == `\`:
 		return errors.New(`a text has an invalid escape sequence; write a backslash as \\`)
-	case strings.Contains(text, "in string literal"):
+	case flaw != "":
 		return errors.New(`a closing quotation mark is missing, or a text has a control character; write a line break as \n, and a tab as \t`)
 	case strings.ContainsRune("'“”„‘’", found):
 		return fmt.Errorf(`found %c; put names and texts in plain double quotation marks (")`, found)
-	case found == '}' && strings.Contains(text, "beginning of object key"):
+	case found == '}' && followsField:
 		return errors.New("remove the comma before the closing }")
-	case found == '{' && strings.Contains(text, "after object key:value"):
+	case found == '{' && followsField:
 		return errors.New("the object has no closing }")
 	}
 	return fmt.Errorf("the object is not valid JSON from %q on; write it as %s", found, objectExample)
