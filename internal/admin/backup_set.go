@@ -76,8 +76,9 @@ type setDownload struct {
 	// silent holds the addresses that did not answer at the start. They are skipped, which saves seconds per group.
 	silent map[string]error
 
-	output chan struct{} // a semaphore of capacity 1 that guards set
-	set    *backup.SetWriter
+	output      chan struct{} // a semaphore of capacity 1 that guards set and hasOpenPart; see withOutput
+	set         *backup.SetWriter
+	hasOpenPart bool // set has only the beginning of a group
 
 	reportMu          sync.Mutex // held while Progress or Notice runs
 	bytes             int64
@@ -159,46 +160,52 @@ func (d *setDownload) addOrOmit(ctx context.Context, group raft.GroupID) (err er
 	case !d.options.Partial:
 		return fmt.Errorf("%w: group %d cannot be backed up: %w", backup.ErrMissing, group, err)
 	}
-	return d.withOutput(ctx, func() error { return d.set.Omit(group, err.Error()) })
+	return d.withOutput(ctx, nil, func() error { return d.set.Omit(group, err.Error()) })
 }
 
-func (d *setDownload) withOutput(ctx context.Context, use func() error) error {
-	part := &setPart{ctx: ctx, download: d}
-	if err := part.takeOutput(nil); err != nil {
-		return err
+// errOutputBusy aborts a download that has waited so long for the set's output that its backup would expire on the server.
+var errOutputBusy = errors.New("another group is being written")
+
+// withOutput calls use while no other group uses d.set. It returns errOutputBusy if timeout comes first.
+func (d *setDownload) withOutput(ctx context.Context, timeout <-chan time.Time, use func() error) error {
+	select {
+	case d.output <- struct{}{}:
+	case <-timeout:
+		return errOutputBusy
+	case <-ctx.Done():
+		return context.Cause(ctx)
 	}
-	defer part.releaseOutput()
+	defer func() { <-d.output }()
+	if d.hasOpenPart { // Nothing may follow an incomplete group. Its failure is about to end ctx, and is the one to report.
+		<-ctx.Done()
+		return context.Cause(ctx)
+	}
 	return use()
 }
 
-// addGroup writes one group to the set. If it returns an error and written is true, the set is unusable. It then does
-// not release d.output, so that no other group is written after the incomplete one.
+// addGroup writes one group to the set. If it returns an error and written is true, the set is unusable.
 func (d *setDownload) addGroup(ctx context.Context, group raft.GroupID) (written bool, err error) {
-	part := &setPart{ctx: ctx, download: d}
+	var info backup.Info
+	write := func(part *setPart) (err error) {
+		written = true
+		info, err = d.writePart(part)
+		return err
+	}
+	awaitOutputAndWrite := func(part *setPart) error {
+		return d.withOutput(ctx, part.expiry(), func() error { return write(part) })
+	}
 	began := time.Now()
-	info, err := d.download(ctx, group, part, d.silent)
-	if err != nil && !part.written && ctx.Err() == nil && !errors.Is(err, wire.ErrNoLeader) {
-		// Try once more, and now also ask the servers that did not answer at the start.
-		part.buffer = nil
-		if errors.Is(err, errOutputBusy) {
-			if err := part.takeOutput(nil); err != nil {
-				return false, err
-			}
-		}
-		info, err = d.download(ctx, group, part, nil)
+	err = withPart(d.source(ctx, group, d.silent), awaitOutputAndWrite)
+	// Try once more, and now also ask the servers that did not answer at the start.
+	switch again := d.source(ctx, group, nil); {
+	case err == nil || written || ctx.Err() != nil || errors.Is(err, wire.ErrNoLeader):
+	case errors.Is(err, errOutputBusy):
+		err = d.withOutput(ctx, nil, func() error { return withPart(again, write) })
+	default:
+		err = withPart(again, awaitOutputAndWrite)
 	}
-	if err == nil {
-		err = part.flush(nil)
-	}
-	if err == nil {
-		err = d.set.EndPart(info)
-	}
-	if err != nil && part.written {
-		return true, err
-	}
-	part.releaseOutput()
 	if err != nil {
-		return false, err
+		return written, err
 	}
 	d.report(func() { d.finished++ })
 	if rate := d.options.BytesPerSecondMax; rate != 0 { // Pause between groups too, to keep within the rate limit.
@@ -207,7 +214,38 @@ func (d *setDownload) addGroup(ctx context.Context, group raft.GroupID) (written
 	return true, nil
 }
 
-func (d *setDownload) download(ctx context.Context, group raft.GroupID, to io.Writer, silent map[string]error) (backup.Info, error) {
+// writePart copies a group's backup to the set. It must run inside withOutput.
+func (d *setDownload) writePart(part *setPart) (backup.Info, error) {
+	d.hasOpenPart = true
+	for {
+		n, err := d.set.Write(part.buffer.Bytes())
+		d.reportProgress(n)
+		if err != nil {
+			return backup.Info{}, err
+		}
+		if part.isLast {
+			break
+		}
+		if err := part.readMore(); err != nil {
+			return backup.Info{}, err
+		}
+	}
+	err := d.set.EndPart(part.info)
+	d.hasOpenPart = err != nil
+	return part.info, err
+}
+
+func (d *setDownload) reportProgress(bytes int) {
+	if d.options.Progress != nil {
+		d.report(func() { // Estimate the total size from the average of the groups so far.
+			d.bytes += int64(bytes)
+			d.options.Progress(d.bytes, max(d.bytes, d.bytes/(d.finished+1)*d.planned))
+		})
+	}
+}
+
+// source returns the download of a group, which skips the silent servers.
+func (d *setDownload) source(ctx context.Context, group raft.GroupID, silent map[string]error) partSource {
 	servers := d.admin.Servers()
 	servers.ID, servers.Skip = group, silent
 	o := d.options
@@ -217,71 +255,13 @@ func (d *setDownload) download(ctx context.Context, group raft.GroupID, to io.Wr
 	o.Progress, o.Notice = nil, func(message string) {
 		d.report(func() { d.options.notify("group %d: %s", group, message) })
 	}
-	return groupBackup{servers: servers, options: o}.writeTo(ctx, to)
+	return func(to io.Writer) (backup.Info, error) {
+		return groupBackup{servers: servers, options: o}.writeTo(ctx, to)
+	}
 }
 
 func (d *setDownload) report(call func()) {
 	d.reportMu.Lock()
 	defer d.reportMu.Unlock()
 	call()
-}
-
-// errOutputBusy aborts a download that has waited so long for the set's output that its backup would expire on the
-// server. addGroup then acquires the output and repeats the download.
-var errOutputBusy = errors.New("another group is being written")
-
-// setPart receives the backup of one group. It buffers a small backup, so that several groups can download at once. For
-// a large backup, it acquires the set's output and writes directly.
-type setPart struct {
-	ctx       context.Context
-	download  *setDownload
-	buffer    []byte
-	hasOutput bool
-	written   bool // the set has received bytes of this group
-}
-
-// Write implements io.Writer.
-func (p *setPart) Write(b []byte) (int, error) {
-	if p.buffer = append(p.buffer, b...); len(p.buffer) <= setBufferBytes {
-		return len(b), nil
-	}
-	return len(b), p.flush(time.After(setOutputWaitMax))
-}
-
-func (p *setPart) flush(timeout <-chan time.Time) error {
-	if err := p.takeOutput(timeout); err != nil {
-		return err
-	}
-	d := p.download
-	n, err := d.set.Write(p.buffer)
-	p.written, p.buffer = true, p.buffer[:0]
-	if d.options.Progress != nil {
-		d.report(func() { // Estimate the total size from the average of the groups so far.
-			d.bytes += int64(n)
-			d.options.Progress(d.bytes, max(d.bytes, d.bytes/(d.finished+1)*d.planned))
-		})
-	}
-	return err
-}
-
-func (p *setPart) takeOutput(timeout <-chan time.Time) error {
-	if p.hasOutput {
-		return nil
-	}
-	select {
-	case p.download.output <- struct{}{}:
-		p.hasOutput = true
-		return nil
-	case <-timeout:
-		return errOutputBusy
-	case <-p.ctx.Done():
-		return context.Cause(p.ctx)
-	}
-}
-
-func (p *setPart) releaseOutput() {
-	if p.hasOutput {
-		p.hasOutput = false
-		<-p.download.output
-	}
 }

@@ -31,9 +31,9 @@ func (d *setDownload) downloadCatalog(ctx context.Context) (b *catalogBackup, er
 	for {
 		before := b.state
 		b.file.Reset()
-		if b.info, err = d.download(ctx, catalog.Group, &b.file, d.silent); err != nil && ctx.Err() == nil {
+		if b.info, err = d.source(ctx, catalog.Group, d.silent)(&b.file); err != nil && ctx.Err() == nil {
 			b.file.Reset()
-			b.info, err = d.download(ctx, catalog.Group, &b.file, nil)
+			b.info, err = d.source(ctx, catalog.Group, nil)(&b.file)
 		}
 		if err == nil {
 			b.state, err = catalog.Load(ctx, d.admin.limitedCatalog())
@@ -119,5 +119,5 @@ func (d *setDownload) addShard(ctx context.Context, r *catalog.Record) (written 
 		return false, nil
 	}
 	d.report(func() { d.options.notify("the shard set %q was deleted during the backup, which leaves it out", r.Set) })
-	return true, d.withOutput(ctx, func() error { return d.set.ShardsDeleted(r.Set) })
+	return true, d.withOutput(ctx, nil, func() error { return d.set.ShardsDeleted(r.Set) })
 }
