@@ -231,11 +231,17 @@ func (c *Config) Value(key string) (string, error) {
 	return formatValue(s.kind, target), nil
 }
 
+// findSetting returns the setting with a name, which has no member's id.
+func findSetting(name string) (s setting, ok bool) {
+	s, ok = settingsByName[name]
+	return s, ok && (s.memberField != nil || !strings.HasPrefix(name, "member."))
+}
+
 // findField returns a key's setting and a pointer to the field that holds its value.
 func (c *Config) findField(key string, add bool) (s setting, at any, wrong string) {
 	rest, ofMember := strings.CutPrefix(key, "member.")
 	if !ofMember {
-		s, ok := settingsByName[key]
+		s, ok := findSetting(key)
 		if !ok {
 			return s, nil, "unknown key" + spelling.DidYouMean(key, keyNames())
 		}
@@ -246,8 +252,8 @@ func (c *Config) findField(key string, add bool) (s setting, at any, wrong strin
 	if err != nil || id == 0 {
 		return s, nil, "a member key must include the member's id, like \"member.1.address\""
 	}
-	s, ok := settingsByName["member."+name]
-	if !ok || s.memberField == nil {
+	s, ok := findSetting("member." + name)
+	if !ok {
 		return s, nil, "unknown key" + spelling.DidYouMean("member."+name, keyNames())
 	}
 	for i := range c.Members {

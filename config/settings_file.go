@@ -3,7 +3,6 @@ package config
 import (
 	"maps"
 	"slices"
-	"strings"
 
 	"github.com/pelletier/go-toml/v2/unstable"
 
@@ -48,10 +47,11 @@ func parseSettings(path string, content []byte) (values map[string]string, lines
 // setFromSettings is like setFromFile, but stores the value of one of startKeys in start.
 func (c *Config) setFromSettings(key string, p keyValue, start map[string]string) (wrong string) {
 	if _, ok := startKeys[p.key]; !ok {
-		if wrong = c.setFromFile(key, p); strings.HasPrefix(wrong, "unknown key") {
-			return "unknown key" + spelling.DidYouMean(p.key, append(keyNames(), slices.Sorted(maps.Keys(startKeys))...))
+		_, isSetting := findSetting(p.key)
+		if _, isProfile := parseProfileKey(key); isSetting || isProfile {
+			return c.setFromFile(key, p)
 		}
-		return wrong
+		return "unknown key" + spelling.DidYouMean(p.key, append(keyNames(), slices.Sorted(maps.Keys(startKeys))...))
 	}
 	isFlag := startKeys[p.key] == Flag
 	isPoint := key == "start.until" && (p.kind == unstable.Integer || p.kind == unstable.DateTime)

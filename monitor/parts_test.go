@@ -15,6 +15,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/testcluster"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/server/servertest"
@@ -32,7 +33,7 @@ func TestEveryKindOfEventIsASentence(t *testing.T) {
 		}
 	}
 	require.Equal(t, "Server 2 is the leader of term 4.", describeEvent(server.Event{Kind: server.EventLeader, Server: 2, Term: 4}, 1))
-	require.Equal(t, "A problem ended: it works.", describeEvent(server.Event{Kind: server.EventProblem, Err: errors.New("resolved: it works")}, 1))
+	require.Equal(t, "A problem ended: it works.", describeEvent(server.Event{Kind: server.EventProblem, Err: wire.KindResolved.Mark(errors.New("resolved: it works"))}, 1))
 }
 
 func TestQuantileLiesInTheBucketOfTheTrueValue(t *testing.T) {

@@ -17,6 +17,8 @@ type releaseView struct {
 	Of    string // such as "group 1" or "shard users/0 and 7 more"
 	Lines []string
 	New   []raft.ServerID // the servers that have the new program
+	// OfOthers is true if the release concerns other groups than the default one. The page then names the groups.
+	OfOthers bool
 
 	groups int
 }
@@ -40,8 +42,9 @@ func describeReleases(reports []wire.ReplicaReport, shards *health.ShardVerdict)
 		lines := describeRelease(r.Release)
 		if at := slices.IndexFunc(views, func(v releaseView) bool { return slices.Equal(v.Lines, lines) }); at >= 0 {
 			views[at].groups++
+			views[at].OfOthers = true
 		} else if len(views) < releasesMax {
-			views = append(views, releaseView{of, lines, r.Release.New, 1})
+			views = append(views, releaseView{of, lines, r.Release.New, r.Group != raft.DefaultGroup, 1})
 		}
 	}
 	for i, v := range views {

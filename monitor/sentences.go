@@ -8,6 +8,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
@@ -22,13 +23,10 @@ func sentence(text string) string {
 func describeEvent(e server.Event, self raft.ServerID) string {
 	text := describeKind(e, self)
 	if e.Err != nil && !errors.Is(e.Err, server.ErrClosed) {
-		text += ": " + strings.TrimPrefix(e.Err.Error(), resolvedPrefix)
+		text += ": " + strings.TrimPrefix(e.Err.Error(), "resolved: ") // describeKind has said that.
 	}
 	return sentence(text)
 }
-
-// resolvedPrefix is the prefix of an EventProblem's error text if the problem has been resolved.
-const resolvedPrefix = "resolved: "
 
 func describeKind(e server.Event, self raft.ServerID) string {
 	either := func(condition bool, then, otherwise string) string {
@@ -56,7 +54,7 @@ func describeKind(e server.Event, self raft.ServerID) string {
 	case server.EventDropped:
 		return fmt.Sprintf("this server discarded a message from server %d", e.Server)
 	case server.EventProblem:
-		return either(failed && strings.HasPrefix(e.Err.Error(), resolvedPrefix), "a problem ended", "a problem occurred")
+		return either(wire.KindOf(e.Err) == wire.KindResolved, "a problem ended", "a problem occurred")
 	case server.EventFenced:
 		return either(errors.Is(e.Err, server.ErrClosed), "this server was closed", "this server stopped after a failure")
 	case server.EventDroppedEvents:

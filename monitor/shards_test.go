@@ -38,10 +38,11 @@ import (
 // shardCluster is a cluster in memory whose state machines panic at the command "panic" on the servers in broken.
 type shardCluster struct {
 	*servertest.Cluster
-	t       *testing.T
-	ctx     context.Context
-	broken  sync.Map // of raft.ServerID
-	noKinds atomic.Bool
+	t          *testing.T
+	ctx        context.Context
+	broken     sync.Map // of raft.ServerID
+	noKinds    atomic.Bool
+	noMachines atomic.Bool // the kind fails to create a state machine
 
 	mu  sync.Mutex
 	log bytes.Buffer
@@ -89,7 +90,12 @@ func startShardCluster(t *testing.T, servers int, seed uint64) *shardCluster {
 			if c.noKinds.Load() {
 				return nil
 			}
-			return map[string]statemachine.Kind{"kv": {New: func(statemachine.GroupInfo) (statemachine.StateMachine, error) { return machine(id), nil }}}
+			return map[string]statemachine.Kind{"kv": {New: func(statemachine.GroupInfo) (statemachine.StateMachine, error) {
+				if c.noMachines.Load() {
+					return nil, errors.New("no database")
+				}
+				return machine(id), nil
+			}}}
 		},
 	})
 	return c
@@ -217,6 +223,8 @@ func TestOneStoppedShardTakesNoServerOutOfService(t *testing.T) {
 				stopped++
 				require.Len(t, problems, 1)
 				require.Regexp(t, "restart this server.*broken", problems[0])
+				kinds := c.Server(id).Status().Kinds
+				require.Equal(t, wire.KindShardsStopped, kinds.Of(problems[0]))
 				require.Contains(t, c.get(all[id], "/metrics", http.StatusOK), fmt.Sprintf(`server="%d",state="stopped"} 1`, id))
 			}
 		}
@@ -259,6 +267,25 @@ func TestServerIsNotReadyUntilItHasOpenedItsShards(t *testing.T) {
 		problems := health.Problems(c.Server(1).Status())
 		require.Len(t, problems, 1)
 		require.Contains(t, problems[0], "has not registered")
+	})
+}
+
+func TestProblemOfAShardThatCannotBeOpenedHasItsKindInEitherRelease(t *testing.T) {
+	bubble.Test(t, func(t *testing.T) {
+		c := startShardCluster(t, 1, 1)
+		c.create("users", 1)
+		groups := c.Server(1).Status().Groups
+		want := wire.KindCannotOpen(groups[len(groups)-1].Group)
+		require.NoError(t, c.Stop(1))
+		c.noMachines.Store(true)
+		require.NoError(t, c.Start(1))
+		time.Sleep(time.Minute)
+		status := c.Server(1).Status()
+		require.Len(t, status.Troubles, 1)
+		require.Equal(t, want, status.Kinds.Of(status.Troubles[0]))
+		previous := wire.ClientStatus{Troubles: status.Troubles}
+		previous.InferKinds()
+		require.Equal(t, status.Kinds, previous.Kinds)
 	})
 }
 

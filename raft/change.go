@@ -60,6 +60,10 @@ func (m Membership) After(changes []Change) (Membership, error) {
 	}
 	slices.SortFunc(w.Voters, byID)
 	slices.SortFunc(w.Learners, byID)
+	if len(w.Voters) == 0 {
+		return Membership{}, withReason(ErrChange, "membership has no voter; a group must keep one voter: add another voter first, or, "+
+			"to shut the cluster down for good, just stop its servers")
+	}
 	if err := w.Validate(); err != nil {
 		return Membership{}, withReason(ErrChange, "%w", err)
 	}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/slowtest"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
@@ -85,6 +86,14 @@ func (s hashedStock) StateHash() uint64 {
 
 func (m *member) noteText() string { return strings.Join(m.server.Status().Notes, "\n") }
 
+func (m *member) noteKinds() (kinds []wire.Kind) {
+	status := m.server.Status()
+	for _, note := range status.Notes {
+		kinds = append(kinds, status.Kinds.Of(note))
+	}
+	return kinds
+}
+
 // consent lets a rollback continue despite a suspicion.
 var consent = client.RollbackOptions{AcceptLoss: true}
 
@@ -135,7 +144,7 @@ func TestRollbackNeedsConsentOnSuspicionThatRestoreKeepsOldDataAndIsRefusedOnPro
 					require.Empty(t, m.noteText())
 				case !p.hashed && (p.resets || p.varies):
 					require.NoError(t, err)
-					require.Contains(t, m.noteText(), "could not confirm that Restore has emptied")
+					require.Contains(t, m.noteKinds(), wire.KindMaybeNotEmpty)
 				default:
 					require.ErrorContains(t, err, "did not empty the state machine")
 					require.Equal(t, p.varies, m.server.Err() != nil, "the replica stops unless its state is provably as before")
@@ -287,7 +296,7 @@ func TestRollbackNeedsConsentAndGetsANoteIfRestoreKeepsASmallState(t *testing.T)
 			require.ErrorContains(t, c.rollBackTo(file, 0, client.RollbackOptions{}), "--accept-loss")
 			require.NoError(t, c.rollBackTo(file, 0, consent))
 			synctest.Wait()
-			require.Contains(t, c.leader().noteText(), "could not confirm that Restore has emptied")
+			require.Contains(t, c.leader().noteKinds(), wire.KindMaybeNotEmpty)
 		})
 	}
 }

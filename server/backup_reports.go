@@ -58,9 +58,9 @@ func (s *Server) archiveNotes() []string {
 }
 
 // restoreReports returns the RestoreReports and RestoredFrom of a status.
-func (s *Server) restoreReports() (reports []string, source string) {
+func (s *Server) restoreReports(kinds *wire.Kinds) (reports []string, source string) {
 	if t, ok := s.options.Transport.(interface{ RestoreReports() ([]string, string) }); ok { // See package internal/node.
 		reports, source = t.RestoreReports()
 	}
-	return append(reports, s.shared.DescribeDrops(s.clock.Now())...), source
+	return append(reports, s.shared.DescribeDrops(s.clock.Now(), kinds)...), source
 }

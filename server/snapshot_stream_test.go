@@ -17,6 +17,7 @@ import (
 	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/memlog"
 	"github.com/oarlock/oarlock/raft"
@@ -213,7 +214,7 @@ func TestStreamReportsItsProgressAndThatItsFailureIsResolved(t *testing.T) {
 		var resolved []bool
 		for e := range events.Events() {
 			if e.Kind == server.EventProblem {
-				resolved = append(resolved, strings.HasPrefix(e.Err.Error(), "resolved: "))
+				resolved = append(resolved, wire.KindOf(e.Err) == wire.KindResolved)
 			}
 		}
 		require.Equal(t, []bool{false, true}, resolved)

@@ -41,6 +41,8 @@ type Status struct {
 	Stopping      bool     // whether the server is shutting down
 	// Notes has remarks about the server's settings and program. They are not problems.
 	Notes []string `json:",omitempty"`
+	// Kinds identifies those Troubles and Notes on which oarlock's own code acts.
+	Kinds wire.Kinds `json:",omitempty" msgpack:",omitempty"`
 	// Zones says for each zone which of this server's groups, and how many of the cluster's shards, its loss would stop.
 	Zones []ZoneLoss `json:",omitempty" msgpack:",omitempty"`
 
@@ -102,10 +104,11 @@ func (s *Server) StatusFrom(first raft.GroupID, count int) Status {
 		TailBytes: s.shared.TailBudget.Bytes.Load(), TailBytesMax: s.shared.TailBudget.Max,
 		Saves: s.writer.saves.Load(), SaveCalls: s.writer.calls.Load(), SaveBytes: s.writer.bytes.Load(),
 		StrayMessages: s.strayMessages.Load(), Transport: s.options.Transport.Status(),
-		LogLinesLost: logqueue.Of(s.options.Logger).Lost(), Troubles: s.problemMessages(), Notes: s.notes(),
-		Version: version(), Stopping: s.isStopping(),
+		LogLinesLost: logqueue.Of(s.options.Logger).Lost(), Version: version(),
 		Events: s.hub.counts.status(), Elections: s.hub.counts.elections.Load(),
 	}
+	st.Troubles, st.Notes = s.problemMessages(&st.Kinds), s.notes(&st.Kinds)
+	st.Stopping = s.isStopping()
 	st.Expiries, st.Lifetimes = s.expiries.status()
 	st.Inbox, st.Uncommitted, st.Unapplied, st.Latency, st.Room = s.shared.Measurements()
 	return st

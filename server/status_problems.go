@@ -78,10 +78,10 @@ func (s *Server) sharesGroupWith(peer raft.ServerID) bool {
 }
 
 // problemMessages returns Status.Troubles: the listed problems, followed by the detected ones.
-func (s *Server) problemMessages() []string {
-	all := s.shared.Problems.Messages()
+func (s *Server) problemMessages(kinds *wire.Kinds) []string {
+	all := s.shared.Problems.Messages(kinds)
 	for _, p := range s.detectProblems() {
-		all = append(all, p.err.Error())
+		all = append(all, kinds.Add(p.err))
 	}
 	return all
 }
@@ -90,7 +90,7 @@ func (s *Server) problemMessages() []string {
 func (s *Server) detectProblems() (all []detectedProblem) {
 	add := func(name string, err error) { all = append(all, detectedProblem{name, err}) }
 	if stopped := s.stoppedShardsProblem(); stopped != "" {
-		add("shards", errors.New(stopped))
+		add("shards", wire.KindShardsStopped.Mark(errors.New(stopped)))
 	}
 	if err := s.shared.GateProblem(); err != nil {
 		add("gate", err)

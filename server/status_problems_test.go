@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/internal/replica"
+	"github.com/oarlock/oarlock/internal/wire"
 )
 
 func TestProblemIsListedUntilClearedAndEmittedOnce(t *testing.T) {
@@ -25,11 +26,11 @@ func TestProblemIsListedUntilClearedAndEmittedOnce(t *testing.T) {
 	s.SetProblem("a", errors.New("the disk is old"))
 	s.SetProblem("c", nil)
 	require.Equal(t, []string{"the certificate expires in 30 days", "the disk is old"}, reported())
-	require.Equal(t, []string{"the disk is old", "the certificate expires in 30 days"}, s.shared.Problems.Messages())
+	require.Equal(t, []string{"the disk is old", "the certificate expires in 30 days"}, s.shared.Problems.Messages(new(wire.Kinds)))
 	s.SetProblem("b", errors.New("the certificate expires in 7 days"))
 	require.Equal(t, []string{"the certificate expires in 7 days"}, reported())
 	s.SetProblem("b", nil)
 	s.SetProblem("a", nil)
 	require.Empty(t, reported())
-	require.Empty(t, s.shared.Problems.Messages())
+	require.Empty(t, s.shared.Problems.Messages(new(wire.Kinds)))
 }

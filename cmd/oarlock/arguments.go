@@ -289,7 +289,7 @@ func takesValue(c *cobra.Command, word string) bool {
 
 // explainDash extends an unknown-flag error with advice on how to pass a key or value that begins with a dash.
 func explainDash(c *cobra.Command, err error) error {
-	if strings.HasPrefix(err.Error(), "unknown ") || strings.HasPrefix(err.Error(), "bad flag syntax") {
+	if errors.As(err, new(*pflag.NotExistError)) || errors.As(err, new(*pflag.InvalidSyntaxError)) {
 		err = fmt.Errorf("%w; if it is a key or value, write the flags first and then --: %s [flags] -- ARGUMENTS", err, c.CommandPath())
 	}
 	return withCode(exitUsage, err)

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
-	"strings"
 	"text/tabwriter"
 
 	"github.com/spf13/cobra"
@@ -139,7 +138,7 @@ func (g *adminCall) printMembership(at raft.MembershipAt, leader raft.ServerID, 
 func (g *adminCall) describeWithQuarantine(at *inspect.LeaderReport) func(raft.Member) string {
 	following := make(map[raft.ServerID]string)
 	for _, m := range at.Members.Membership.Members() {
-		if strings.HasPrefix(at.DescribeMember(m), "follows") {
+		if at.Follows(m) {
 			following[m.ID] = cmp.Or(g.conf.ClientAddresses()[m.ID], m.Address)
 		}
 	}
@@ -150,12 +149,13 @@ func (g *adminCall) describeWithQuarantine(at *inspect.LeaderReport) func(raft.M
 		}
 	}
 	return func(m raft.Member) string {
-		state := at.DescribeMember(m)
-		if quarantined[m.Store] {
-			role, _, _ := strings.Cut(state, ",")
-			return role + ", quarantined"
+		switch {
+		case !quarantined[m.Store]:
+			return at.DescribeMember(m)
+		case at.Follows(m):
+			return "follows, quarantined"
 		}
-		return state
+		return at.DescribeMember(m) + ", quarantined"
 	}
 }
 

@@ -3,7 +3,6 @@ package admin
 import (
 	"context"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/fitness"
@@ -22,7 +21,7 @@ func describeDoubt(s *remote.Answer) string {
 	switch j := s.Judge(); {
 	case j.Source != fitness.Suspect:
 		return ""
-	case strings.Contains(s.Replica().Checks.ReplayDiffers, wire.EarlyWriteCause): // A check may find all states equal.
+	case s.Replica().Checks.ReplayKind == wire.KindEarlyWrites: // A check may find all states equal.
 		return "has refused writes " + wire.EarlyWriteCause + "; follow the advice of `oarlock status`, and then take a new backup"
 	default:
 		return j.SourceReason + "; run `oarlock verify`"

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/remote"
@@ -160,7 +159,7 @@ func findSilent(answers []remote.Answer, list []wire.ClientAddress) error {
 func describeUnfinished(answers []remote.Answer) error {
 	for _, a := range answers {
 		for _, problem := range a.Status.Troubles {
-			if !strings.Contains(problem, wire.BootstrapCommand) {
+			if a.Status.Kinds.Of(problem) != wire.KindNeedsBootstrap {
 				return fmt.Errorf("server %d reports: %s", a.Server, problem)
 			}
 		}

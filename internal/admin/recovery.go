@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/oarlock/oarlock/backup"
@@ -447,7 +446,7 @@ func (r *recovery) awaitLeader(ctx context.Context) error {
 			}
 		}
 		for _, problem := range s.Status.Troubles {
-			if strings.Contains(problem, fmt.Sprintf("open group %d:", r.New)) {
+			if s.Status.Kinds.Of(problem) == wire.KindCannotOpen(r.New) {
 				return fmt.Errorf("server %d: %s", r.Server, problem)
 			}
 		}

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/oarlock/oarlock/backup"
@@ -108,7 +107,7 @@ func (a *Admin) checkProgram(ctx context.Context, part io.ReaderAt, info backup.
 		// The status may omit the program's former names, so the leader decides. Its other refusals concern only its own group.
 		s := &rollback{admin: a, leader: a.Servers().Leader(), wanted: wire.RollbackState{Application: info.Application}}
 		defer s.leader.Close()
-		if err := s.checkWithLeader(ctx); err != nil && strings.Contains(err.Error(), wire.BackupOfApplication) {
+		if err := s.checkWithLeader(ctx); wire.KindOf(err) == wire.KindOtherApplication {
 			return err
 		} else if err != nil && !errors.Is(err, wire.ErrRollback) {
 			return cmp.Or(context.Cause(ctx), ErrUnchecked)

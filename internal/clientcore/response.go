@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/remote"
@@ -202,7 +201,7 @@ func (c *Core) cancellationError(k *call, cause error) error {
 		cause = fmt.Errorf("%w (%s)", cause, r.fullError.Error())
 	}
 	// The other servers only redirect to a quarantined leader, whose error names the way out.
-	hasQuarantinedLeader := r.lastError != nil && strings.Contains(r.lastError.Error(), wire.ErrQuarantined.Error())
+	hasQuarantinedLeader := wire.KindOf(r.lastError) == wire.KindQuarantined
 	redirectHidesCause := hasQuarantinedLeader && wire.CodeOf(k.lastError) == wire.CodeNotLeader
 	switch {
 	case k.state == callParked:

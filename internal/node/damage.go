@@ -14,6 +14,7 @@ import (
 	"github.com/oarlock/oarlock/internal/system/errno"
 	"github.com/oarlock/oarlock/internal/system/progress"
 	"github.com/oarlock/oarlock/internal/text/shell"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -201,10 +202,6 @@ func (s *Server) recordDamage(damage error) {
 	}
 }
 
-// damageProblem is the prefix of the problem that a server reports when its scrubber has found damage. Other servers look
-// for this text in its status.
-const damageProblem = "the store is damaged; the server replaces it at its next start"
-
 // reportScrubDamage handles damage in an old entry, which has not stopped the server. A nil error means that the log no
 // longer has the damaged entry.
 func (s *Server) reportScrubDamage(damage error) {
@@ -214,7 +211,7 @@ func (s *Server) reportScrubDamage(damage error) {
 	}
 	if damage != nil {
 		s.recordDamage(damage)
-		s.SetProblem("damage", fmt.Errorf("%s: %w", damageProblem, damage))
+		s.SetProblem("damage", wire.KindStoreDamaged.Mark(fmt.Errorf("the store is damaged; the server replaces it at its next start: %w", damage)))
 		s.scrubFoundDamage.Store(true)
 		return
 	}

@@ -4,11 +4,11 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
@@ -65,7 +65,7 @@ type standIn struct {
 func findStandIns(others []client.Status, self raft.ServerID) map[raft.GroupID][]standIn {
 	found := make(map[raft.GroupID][]standIn)
 	for _, other := range others {
-		damaged := slices.ContainsFunc(other.Troubles, func(text string) bool { return strings.HasPrefix(text, damageProblem) })
+		damaged := slices.ContainsFunc(other.Troubles, func(text string) bool { return other.Kinds.Of(text) == wire.KindStoreDamaged })
 		if other.Stopping || damaged && other.Server < self {
 			continue
 		}

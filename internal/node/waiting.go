@@ -26,7 +26,8 @@ const waitReportInterval = time.Minute
 // waitError is the reason why a member cannot create or open its store yet. The member keeps running.
 type waitError struct {
 	reason string
-	cause  error // the underlying error; may be nil
+	kind   wire.Kind // of the problem that reports the wait
+	cause  error     // the underlying error; may be nil
 }
 
 func (e *waitError) Error() string { return e.reason }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/restore"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -28,7 +29,7 @@ type droppedData struct {
 
 // DescribeDrops names each field that a restore or a rollback has left out. It names it once, however many shards drop
 // it.
-func (s *Shared) DescribeDrops(now time.Duration) (reports []string) {
+func (s *Shared) DescribeDrops(now time.Duration, kinds *wire.Kinds) (reports []string) {
 	o := &s.drops
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -46,7 +47,7 @@ func (s *Shared) DescribeDrops(now time.Duration) (reports []string) {
 		}
 	}
 	for _, field := range slices.Sorted(maps.Keys(elements)) {
-		reports = append(reports, restore.DescribeDroppedData(field, elements[field], groups[field]))
+		reports = append(reports, kinds.Add(restore.DescribeDroppedData(field, elements[field], groups[field])))
 	}
 	return reports
 }
@@ -75,6 +76,6 @@ func (r *Replica) reportDroppedData(elements map[string]uint64) {
 	group := r.group.ID
 	r.shared.drops.set(&r.shared.drops.dropped, group, elements, r.now)
 	for _, field := range slices.Sorted(maps.Keys(elements)) {
-		r.shared.logInfo(restore.ReportLogMessage, "report", restore.DescribeDroppedData(field, elements[field], []raft.GroupID{group}))
+		r.shared.logInfo(restore.ReportLogMessage, "report", restore.DescribeDroppedData(field, elements[field], []raft.GroupID{group}).Error())
 	}
 }

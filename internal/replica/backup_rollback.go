@@ -178,7 +178,8 @@ func (b *rollbacks) checkNoMemberNeedsSnapshot() error {
 // checkBackupFits returns an error if the backup belongs to another application or is ahead of the group.
 func (b *rollbacks) checkBackupFits(state wire.RollbackState) error {
 	if p := b.r.identity.program; state.Application != "" && !p.Accepts(state.Application) {
-		return fmt.Errorf(wire.BackupOfApplication+" %q, but the cluster runs %q: use another backup", state.Application, p.Name)
+		return wire.KindOtherApplication.Mark(fmt.Errorf("the backup was made by application %q, but the cluster runs %q: use another backup",
+			state.Application, p.Name))
 	}
 	if err := b.checkBackupVersion(state); err != nil {
 		return err
@@ -191,8 +192,9 @@ func (b *rollbacks) checkBackupFits(state wire.RollbackState) error {
 	default:
 		return nil
 	}
-	return fmt.Errorf("the backup (entry %d, term %d, cluster time %v) "+wire.BackupIsAhead+" (entry %d, term %d, cluster time %v): %s",
-		state.Index, state.Term, time.Duration(state.Time), now.Next-1, now.Term, time.Duration(now.ClusterTime), advice)
+	return wire.KindBackupAhead.Mark(fmt.Errorf(
+		"the backup (entry %d, term %d, cluster time %v) is ahead of the cluster (entry %d, term %d, cluster time %v): %s",
+		state.Index, state.Term, time.Duration(state.Time), now.Next-1, now.Term, time.Duration(now.ClusterTime), advice))
 }
 
 // checkBackupVersion returns an error if the group or one of its members cannot migrate the backup's state. The trial

@@ -492,13 +492,18 @@ func (c *stateChecks) reportProblem(topic string, problem error) {
 // reportNote shows in Status.Notes what was not checked, or removes the note if text is empty. The status and the log show
 // a text that many groups have once.
 func (c *stateChecks) reportNote(topic, text string) {
-	r := c.r
 	var note error
 	if text != "" {
 		note = errors.New(text)
-		if !r.shared.Notes.hasMessage(text) {
-			r.emitEvent(Event{Kind: EventProblem, Err: note})
-		}
+	}
+	c.setNote(topic, note)
+}
+
+// setNote is like reportNote, for a note that may have a kind.
+func (c *stateChecks) setNote(topic string, note error) {
+	r := c.r
+	if note != nil && !r.shared.Notes.hasMessage(note.Error()) {
+		r.emitEvent(Event{Kind: EventProblem, Err: note})
 	}
 	r.shared.Notes.SetForGroup(r.group.ID, fmt.Sprintf("checks of group %d: %s", r.group.ID, topic), note)
 }

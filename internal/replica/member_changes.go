@@ -178,9 +178,6 @@ func (c *membershipChanges) translateError(err error) error {
 		return wrap(wire.ErrChangeUnsafe, "") // the Node's message already contains the advice for this cause
 	case errors.Is(err, raft.ErrChangeEarly):
 		return fmt.Errorf("%w: %w; try again soon", wire.ErrBusy, err)
-	case errors.Is(err, raft.ErrChange) && strings.HasSuffix(refusalReason(err), "has no voter"):
-		return wrap(wire.ErrChangeImpossible, "a group must keep one voter: add another voter first, or, to shut the cluster "+
-			"down for good, just stop its servers")
 	case errors.Is(err, raft.ErrChange):
 		return wrap(wire.ErrChangeImpossible, "")
 	}
@@ -235,7 +232,7 @@ func (r *Replica) reportRemoval() {
 		if removed {
 			self := r.shared.identity.Server
 			r.emitEvent(Event{
-				Kind: EventRemoved, Index: r.CommittedMembership().Index, Server: self, Err: errors.New(refusalText(self, self, raft.RefusalRemoved)),
+				Kind: EventRemoved, Index: r.CommittedMembership().Index, Server: self, Err: errors.New(r.explainRefusal(self, raft.RefusalRemoved)),
 			})
 		}
 	}

@@ -52,7 +52,11 @@ type finding struct {
 	Build uint64      `msgpack:"build"` // the start of another build ends the finding, unless this is zero
 	Index raft.Index  `msgpack:"index"` // so does an equal seal at this index or later
 	Text  string      `msgpack:"text"`
+	// TextKind is the kind of Text, if it has one.
+	TextKind wire.Kind `msgpack:"text_kind,omitempty"`
 }
+
+func (f finding) problem() error { return f.TextKind.Mark(errors.New(f.Text)) }
 
 // findingKind is stored. Zero means that there is no finding.
 type findingKind uint8
@@ -155,7 +159,7 @@ func (f *sealFindings) show(found finding) {
 	f.record.Finding, f.refusal = found, nil
 	var problem error
 	if found.Kind != 0 {
-		problem = errors.New(found.Text)
+		problem = found.problem()
 	}
 	if found.Kind > findingDoubt && !r.quarantine.findings.Released {
 		f.refusal = fmt.Errorf("%w: %w", wire.ErrQuarantined, problem)
@@ -311,6 +315,7 @@ func (f *sealFindings) noteDifference(p *apply.PassedSeal) {
 			"another server, and run `oarlock state replace %d` if the seal is right; if it is not, follow the steps in `oarlock state --help`",
 			self, found.Build, right.Build, entries, self)
 	case r.applier.EarlyWrites().Exist():
+		found.TextKind = wire.KindEarlyWrites
 		found.Text = changed + ": it has refused commands because they write " + wire.EarlyWriteCause + "; start the previous program, " +
 			"which then executes them; in the next release, " + wire.EarlyWriteCure
 	default:
@@ -328,14 +333,16 @@ func (f *sealFindings) noteDifference(p *apply.PassedSeal) {
 }
 
 var (
-	errEarlyWriteOfTimer = errors.New("this program has refused the work of a timer because it writes " + wire.EarlyWriteCause +
+	errEarlyWriteOfTimer = wire.KindEarlyWrites.Mark(errors.New("this program has refused the work of a timer because it writes " + wire.EarlyWriteCause +
 		", and no caller can repeat that work; start the previous program on every server, which then executes the refused timers; " +
-		"afterwards, release a program that writes the table only once it is active; to give up that work instead, run `oarlock verify --dismiss`")
-	errEarlyWriteUnproven = errors.New("this program has refused old commands of the log because they write " + wire.EarlyWriteCause +
+		"afterwards, release a program that writes the table only once it is active; to give up that work instead, run `oarlock verify --dismiss`"))
+	errEarlyWriteUnproven = wire.KindEarlyWrites.Mark(errors.New("this program has refused old commands of the log because they write " + wire.EarlyWriteCause +
 		"; the previous program may have completed them, and neither a seal nor another server shows that it has not; start the previous " +
-		"program on every server, which then executes them; in the next release, " + wire.EarlyWriteCure + "; " + dismissAdvice)
+		"program on every server, which then executes them; in the next release, " + wire.EarlyWriteCure + "; " + dismissAdvice))
 	errRowsUnproven = errors.New("this program drops a field, and its replay is not confirmed, so it may lack rows: start the previous " +
 		"program and run `oarlock snapshot` before this release; " + dismissAdvice)
+	errMaybeNotEmpty = wire.KindMaybeNotEmpty.Mark(errors.New("a rollback could not confirm that Restore has emptied the state machine " +
+		"before a backup's entries; if Restore keeps old data, the state is wrong: restore the backup to a new cluster; " + dismissAdvice))
 )
 
 // doubt returns why the state may be wrong although no seal has differed, or nil.
@@ -357,7 +364,7 @@ func (f *sealFindings) doubt() error {
 // problem returns why a rollout must stop, or nil.
 func (f *sealFindings) problem() error {
 	if f.hasFinding() {
-		return errors.New(f.record.Finding.Text)
+		return f.record.Finding.problem()
 	}
 	return f.listed
 }
@@ -432,8 +439,7 @@ func (f *sealFindings) reportBackup(gaps apply.Gaps) {
 		r.emitEvent(Event{Kind: EventProblem, Err: errors.New(lackedByProgram(gaps.LackedItem))})
 	}
 	if gaps.MaybeNotEmpty {
-		r.checks.reportNote("emptied", wire.NoteMaybeNotEmpty+" before a backup's entries; "+
-			"if Restore keeps old data, the state is wrong: restore the backup to a new cluster; "+dismissAdvice)
+		r.checks.setNote("emptied", errMaybeNotEmpty)
 	}
 	if gaps.Panics {
 		r.checks.reportNote("panics of a backup", "this program has hit a bug in a backup's entries, and has undone them, so the "+
@@ -500,6 +506,6 @@ func (f *sealFindings) deadline() time.Duration {
 func (f *sealFindings) addStatus(st *GroupStatus) {
 	st.Checks.ReplayUnchecked = f.unconfirmed
 	if problem := f.problem(); problem != nil && f.record.Finding.Kind != findingState {
-		st.Checks.ReplayDiffers = problem.Error()
+		st.Checks.ReplayDiffers, st.Checks.ReplayKind = problem.Error(), wire.KindOf(problem)
 	}
 }

@@ -156,7 +156,9 @@ func (l *localSeals) conclude(check *wire.CheckRequest, own *wire.CheckReport) {
 	case r.findings.hasFinding() || !slices.ContainsFunc(healthy, isEqual):
 		return
 	case r.findings.writes.Exist() && !r.findings.isAccepted() && slices.ContainsFunc(healthy, differs):
-		r.findings.set(finding{Kind: findingDoubt, Build: own.Build, Index: check.Index, Text: errEarlyWriteUnproven.Error()})
+		r.findings.set(finding{
+			Kind: findingDoubt, Build: own.Build, Index: check.Index, Text: errEarlyWriteUnproven.Error(), TextKind: wire.KindEarlyWrites,
+		})
 		return
 	default:
 		right.Confirmed = 0

@@ -409,7 +409,7 @@ func (f *snapshotFetcher) turn(time.Duration) {
 	// The index alone proves nothing if the replica needs the snapshot to replace a lost or wrong state.
 	if hasReachedFailed && f.r.hasState() && f.r.quarantine.refusal == nil {
 		f.failed = 0
-		f.r.emitEvent(Event{Kind: EventProblem, Err: errors.New("resolved: this server has caught up after a failed snapshot fetch")})
+		f.r.emitEvent(ResolvedEvent("this server has caught up after a failed snapshot fetch"))
 	}
 }
 

@@ -1,7 +1,6 @@
 package replica
 
 import (
-	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -82,7 +81,7 @@ func (w *spaceWatch) turn(time.Duration) {
 	name := fmt.Sprintf("read-only %d", r.group.ID)
 	if !readOnly {
 		r.setProblem(name, nil)
-		r.emitEvent(Event{Kind: EventProblem, Err: errors.New("resolved: this server no longer refuses commands for lack of disk space (space was freed, or the leader changed)")})
+		r.emitEvent(ResolvedEvent("this server no longer refuses commands for lack of disk space (space was freed, or the leader changed)"))
 		return
 	}
 	why := fmt.Errorf("group %d accepts no new commands: %s", r.group.ID, w.describeFullServers())

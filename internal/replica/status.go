@@ -3,7 +3,6 @@ package replica
 import (
 	"errors"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/spares"
@@ -124,30 +123,30 @@ const (
 		"`oarlock member replace`; a program without a cluster file starts on the empty directory with Options.ReplaceDisk instead"
 	listedNewStoreAdvice = "stop the server, move its data directory away, and start it with Options.ReplaceDisk " +
 		"(member.replace_store in the settings file)"
-	lostDataAdvice = "this store has lost data; " + newStoreAdvice
+	// The only voter cannot join. Its advice has a condition, because the lost entries may have added voters.
+	onlyVoterAdvice = "stop the server, and keep its data directory; unless the group has another voter, restore a backup, " +
+		"or save what is left: see `oarlock recover --help`"
 )
 
-// explainRefusal is like refusalText, with advice that fits this server. The only voter cannot join; its advice has a
-// condition, because the lost entries may have added voters.
+// explainRefusal is like refusalText, with advice that fits this server.
 func (r *Replica) explainRefusal(by raft.ServerID, why raft.Refusal) string {
 	self := r.shared.identity.Server
-	text := refusalText(self, by, why)
+	advice := newStoreAdvice
 	switch {
-	case by == self && r.isOnlyVoter():
-		return strings.Replace(text, lostDataAdvice, "this store has lost data; stop the server, and keep its data directory; unless the "+
-			"group has another voter, restore a backup, or save what is left: see `oarlock recover --help`", 1)
+	case why == raft.RefusalLostLog && by == self && r.isOnlyVoter():
+		advice = onlyVoterAdvice
 	case r.shared.hasList.Load():
-		return strings.Replace(text, newStoreAdvice, listedNewStoreAdvice, 1)
+		advice = listedNewStoreAdvice
 	}
-	return text
+	return refusalText(self, by, why, advice)
 }
 
 // refusalText explains a peer's refusal of this server, and what the operator can do about it.
-func refusalText(self, by raft.ServerID, why raft.Refusal) string {
+func refusalText(self, by raft.ServerID, why raft.Refusal, storeAdvice string) string {
 	id := func(s raft.ServerID) string { return "server " + strconv.FormatUint(uint64(s), 10) }
 	switch why {
 	case raft.RefusalLostLog:
-		lost := "the log of " + id(self) + " is missing entries that the server had acknowledged: " + lostDataAdvice
+		lost := "the log of " + id(self) + " is missing entries that the server had acknowledged: this store has lost data; " + storeAdvice
 		if by == self {
 			return lost
 		}
@@ -157,7 +156,7 @@ func refusalText(self, by raft.ServerID, why raft.Refusal) string {
 			"stop the server, move its data directory away, and let it join the cluster"
 	case raft.RefusalUnrecognizedStore:
 		return id(by) + " reports: unrecognized store: " + id(self) + " is registered with a different store id; if its disk was lost, " +
-			newStoreAdvice
+			storeAdvice
 	case raft.RefusalRemoved:
 		removed := id(self) + " was removed from the group; if it is in no other group, stop it, " +
 			"and keep its data directory until the data is no longer needed"

@@ -63,6 +63,11 @@ func (t *ProblemSet) withdraw(name string) {
 	delete(t.byName, name)
 }
 
+// ResolvedEvent returns the event that ends a problem which only an event has reported.
+func ResolvedEvent(text string) Event {
+	return Event{Kind: EventProblem, Err: wire.KindResolved.Mark(errors.New("resolved: " + text))}
+}
+
 // LogResolved logs the end of a problem. It emits no event, because users count and alert on EventProblem.
 func (s *Shared) LogResolved(problem error) {
 	s.logInfo("resolved: "+EventProblem.String(), "error", problem)
@@ -105,15 +110,15 @@ func (t *ProblemSet) clearGroup(id raft.GroupID) {
 // problemsListedMax limits the problems listed in a status, in case thousands of groups have one each.
 const problemsListedMax = 200
 
-// Messages returns the recorded problems, sorted by name, followed by the detected ones. Equal messages appear once.
-func (t *ProblemSet) Messages() (all []string) {
+// Messages returns the recorded problems, sorted by name, and adds their kinds to kinds. Equal messages appear once.
+func (t *ProblemSet) Messages(kinds *wire.Kinds) (all []string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for i, name := range slices.Sorted(maps.Keys(t.byName)) {
 		if len(all) == problemsListedMax {
 			return append(all, fmt.Sprintf("%d more problems are not listed", len(t.byName)-i))
 		}
-		if message := t.byName[name].err.Error(); !slices.Contains(all, message) {
+		if message := kinds.Add(t.byName[name].err); !slices.Contains(all, message) {
 			all = append(all, message)
 		}
 	}
@@ -175,7 +180,7 @@ func (s *Shared) InspectStored(id raft.GroupID) (left, unborn bool, _ error) {
 // keeps a tool that waits for a restart from mistaking the old process for the new one.
 const stoppingProblem = "stopping"
 
-var errStopping = errors.New("shutting down; if this server is the leader, it first tries to transfer leadership")
+var errStopping = wire.KindStopping.Mark(errors.New("shutting down; if this server is the leader, it first tries to transfer leadership"))
 
 // BeginStopping lists the problem of a server that is closing.
 func (t *ProblemSet) BeginStopping() { t.Set(stoppingProblem, errStopping) }

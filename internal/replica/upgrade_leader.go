@@ -342,7 +342,8 @@ func (u *upgrades) planAction(now time.Duration, active wire.Rules, programs []m
 		return
 	case !active.Finalized():
 		if blockers := upgradeBlockers(active, programs); len(blockers) > 0 {
-			u.answerRequest(fmt.Errorf("%w: group %d cannot be finalized: %s", wire.ErrUpgrade, u.r.group.ID, describeBlockers(blockers)))
+			refusal := fmt.Errorf("%w: group %d cannot be finalized: %s", wire.ErrUpgrade, u.r.group.ID, describeBlockers(blockers))
+			u.answerRequest(kindOfMissing(programs).Mark(refusal))
 			return
 		}
 		next, _ = firstRules(programs, false) // every member implements version 1, or it would be a blocker

@@ -121,12 +121,12 @@ func (u *upgrades) awaitsFirstLevel() bool {
 // planLevel handles an operator's request to raise the group to a level, which overrules a hold. next holds the group's other rules.
 func (u *upgrades) planLevel(now time.Duration, level uint64, next wire.Rules, programs []memberProgram) {
 	r, l := u.r, &u.leader
-	refuse := func(why string) {
-		u.answerRequest(fmt.Errorf("%w: group %d cannot rise to level %d: %s", wire.ErrUpgrade, r.group.ID, level, why))
+	refuse := func(kind wire.Kind, why string) {
+		u.answerRequest(kind.Mark(fmt.Errorf("%w: group %d cannot rise to level %d: %s", wire.ErrUpgrade, r.group.ID, level, why)))
 	}
 	switch blockers := levelBlockers(level, next.Version, programs); {
 	case len(blockers) > 0:
-		refuse(describeBlockers(blockers))
+		refuse(kindOfMissing(programs), describeBlockers(blockers))
 	// Keep shards at or below the level of the default group, because they may move to any of its members.
 	case !r.shared.CatalogOwns(r.group.ID) || r.shared.levelLimit.level.Load() >= level:
 		next.Level = level
@@ -134,6 +134,6 @@ func (u *upgrades) planLevel(now time.Duration, level uint64, next wire.Rules, p
 	case now <= l.requests[0].deadline:
 		l.polling = true
 	default:
-		refuse(fmt.Sprintf("group 1 has not reached that level on server %d: %s", r.shared.identity.Server, wire.RaiseDefaultGroupFirst))
+		refuse(wire.KindDefaultGroupFirst, fmt.Sprintf("group 1 has not reached that level on server %d: raise group 1 first", r.shared.identity.Server))
 	}
 }

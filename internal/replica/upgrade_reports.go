@@ -363,6 +363,15 @@ type memberProgram struct {
 	report   *programReport
 	reportAt time.Duration
 	missing  string
+	isSilent bool // the report is missing because the member does not respond
+}
+
+// kindOfMissing returns the kind of a refusal that names the members without a report.
+func kindOfMissing(programs []memberProgram) wire.Kind {
+	if slices.ContainsFunc(programs, func(p memberProgram) bool { return p.isSilent }) {
+		return wire.KindMemberUnreachable
+	}
+	return ""
 }
 
 // memberPrograms returns the current reports of all full members, including learners and servers that are being added.
@@ -382,7 +391,7 @@ func (u *upgrades) programsOf(members []raft.Member) (all []memberProgram, compl
 			entry.report, _ = u.currentReport() // A leader decides only after it has caught up.
 			entry.reportAt = r.now
 		case p == nil || r.now-p.lastAt > r.timeoutMax():
-			entry.missing = wire.MemberUnreachable + ": start it, or remove it from the group"
+			entry.missing, entry.isSilent = "it is unreachable or has stopped: start it, or remove it from the group", true
 		case p.report == nil:
 			entry.missing = "it has not reported its program: if this lasts, check that the transport delivers Message.Notice"
 		default:

@@ -2,7 +2,6 @@ package restore
 
 import (
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/wire"
@@ -16,11 +15,9 @@ const (
 	ReportLogMessage = "outcome of a restore"
 )
 
-const droppedDataPrefix = "a backup was restored without "
-
 // DescribeDroppedData tells the operator that the backups of some groups had data in a field that the program drops.
 // elements is zero if only their log entries may have had some.
-func DescribeDroppedData(field string, elements uint64, groups []raft.GroupID) string {
+func DescribeDroppedData(field string, elements uint64, groups []raft.GroupID) error {
 	use, where := fmt.Sprintf("had %d elements", elements), "groups "+wire.NameGroups(groups)
 	switch elements {
 	case 0:
@@ -31,9 +28,6 @@ func DescribeDroppedData(field string, elements uint64, groups []raft.GroupID) s
 	if len(groups) == 1 {
 		where = fmt.Sprintf("group %d", groups[0])
 	}
-	return fmt.Sprintf("%s%s, which %s in %s, because the program has dropped that field; if you need the data, "+
-		"restore the backup with a release that still has the field", droppedDataPrefix, field, use, where)
+	return wire.KindDroppedData.Mark(fmt.Errorf("a backup was restored without %s, which %s in %s, because the program has dropped "+
+		"that field; if you need the data, restore the backup with a release that still has the field", field, use, where))
 }
-
-// DescribesDroppedData reports whether a server's report is a result of DescribeDroppedData.
-func DescribesDroppedData(report string) bool { return strings.HasPrefix(report, droppedDataPrefix) }

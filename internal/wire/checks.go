@@ -10,7 +10,7 @@ import (
 // ErrQuarantined means that a replica refuses a request because its state differs from that of the majority, or from
 // a seal. It has no wire code, so it is always combined with a second error that makes every client, old ones
 // included, try another server.
-var ErrQuarantined = errors.New("this server is quarantined")
+var ErrQuarantined = KindQuarantined.Mark(errors.New("this server is quarantined"))
 
 // CheckAction selects what a requested state check does besides comparing the replicas.
 type CheckAction string
@@ -88,6 +88,8 @@ type CheckStatus struct {
 	ReplayPending bool `json:",omitempty" msgpack:"replay_pending,omitempty"`
 	// ReplayDiffers describes the entries that the running program executes differently from the previous one, if any.
 	ReplayDiffers string `json:",omitempty" msgpack:"replay_differs,omitempty"`
+	// ReplayKind is the kind of ReplayDiffers, if it has one.
+	ReplayKind Kind `json:"-" msgpack:"replay_kind,omitempty"`
 	// ReplayUnchecked describes the entries for which the running program was not compared with the previous one, if any.
 	ReplayUnchecked string `json:",omitempty" msgpack:"replay_unchecked,omitempty"`
 }

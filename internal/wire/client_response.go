@@ -13,7 +13,7 @@ import (
 type ClientResponse struct {
 	ID           uint32
 	Notification bool
-	// Err is nil, a *NotLeaderError, a *NotYetError, a *feed.GoneError or a *RemoteError.
+	// Err is nil, a *NotLeaderError, a *NotYetError, a *feed.GoneError or a *RemoteError, which a Kind may wrap.
 	Err error
 	// Index is the log index of the state that produced an error of ClassResult, or 0 if the server did not report it.
 	Index raft.Index
@@ -108,7 +108,7 @@ func AppendClientSession(buf []byte, id uint32, s ClientSession) []byte {
 	return buf
 }
 
-// AppendClientError appends an error response: the code, the text and, for a NotLeaderError, the leader.
+// AppendClientError appends an error response: the code, the text, and its kind or, for a NotLeaderError, the leader.
 func AppendClientError(buf []byte, id uint32, err error) []byte {
 	buf = appendUint(append(buf, 0x94, 0x01), uint64(id))
 	return append(appendError(buf, err), rpcNil)
@@ -140,13 +140,15 @@ func appendError(buf []byte, err error) []byte {
 	if gone := (*feed.GoneError)(nil); errors.As(err, &gone) {
 		return appendUint(appendStr(append(buf, 0x81), "index"), gone.First)
 	}
-	var hint *NotLeaderError
-	if !errors.As(err, &hint) || hint.Leader == 0 {
-		return append(buf, rpcNil)
+	if hint, ok := errors.AsType[*NotLeaderError](err); ok && hint.Leader != 0 {
+		buf = appendStr(append(buf, 0x82), "leader")
+		buf = appendStr(appendUint(buf, uint64(hint.Leader)), "address")
+		return rpcAppendText(buf, hint.Address)
 	}
-	buf = appendStr(append(buf, 0x82), "leader")
-	buf = appendStr(appendUint(buf, uint64(hint.Leader)), "address")
-	return rpcAppendText(buf, hint.Address)
+	if kind := KindOf(err); kind != "" {
+		return rpcAppendText(appendStr(append(buf, 0x81), "kind"), string(kind))
+	}
+	return append(buf, rpcNil)
 }
 
 // ParseClientResponse parses a message from ClientReader. Every error matches ErrMalformed. After an error, close the
@@ -191,6 +193,7 @@ func (c *rpcCursor) error() (index raft.Index, err error) {
 		return 0, nil
 	}
 	var hint NotLeaderError
+	var kind Kind
 	notYet := false
 	for i := 2; i < n && !c.failed; i++ {
 		if i > 2 || c.peekToken().kind != rpcMap {
@@ -207,6 +210,8 @@ func (c *rpcCursor) error() (index raft.Index, err error) {
 				index = raft.Index(c.uint())
 			case "not_yet":
 				notYet = c.bool()
+			case "kind":
+				kind = Kind(c.bytes())
 			default:
 				c.skip()
 			}
@@ -227,7 +232,10 @@ func (c *rpcCursor) error() (index raft.Index, err error) {
 	if Code(code).Class() != ClassResult {
 		index = 0
 	}
-	return index, &RemoteError{Code: Code(code), Text: text}
+	if kind == "" {
+		kind = inferErrorKind(Code(code), text)
+	}
+	return index, kind.Mark(&RemoteError{Code: Code(code), Text: text})
 }
 
 // ClientBytes reads the result of propose and query. The bytes share memory with the message.

@@ -1,7 +1,6 @@
 package wire
 
-// EarlyWriteCause is part of CheckStatus.ReplayDiffers if the program has refused early writes. A backup looks for it,
-// also in the status of the previous release, so it must not change.
+// EarlyWriteCause is how the messages of KindEarlyWrites describe those writes.
 const EarlyWriteCause = "to a table that is not active yet"
 
 // EarlyWriteCure tells a programmer how to avoid early writes.

@@ -21,14 +21,6 @@ const LevelHighShards = 3
 // LevelSeals is the level from which seals record the right state, and the sizes of results no longer decide what executes.
 const LevelSeals = 4
 
-// Clients recognize two refusals of an upgrade by these texts, which are the same in all releases with level 2.
-const (
-	// RaiseDefaultGroupFirst means that the leader's replica of the default group has a lower level than the requested one.
-	RaiseDefaultGroupFirst = "raise group 1 first"
-	// MemberUnreachable means that a member has not responded to the leader.
-	MemberUnreachable = "it is unreachable or has stopped"
-)
-
 // AwaitLevel is the advice of an error that a higher level would end.
 const AwaitLevel = "`oarlock upgrade status` shows what the level waits for; if the group is held, run `oarlock upgrade release`"
 

@@ -45,10 +45,6 @@ const (
 	UploadLifetime = time.Hour
 	// RollbackOverhead is the most that the encoding of a Rollback adds to its Data, in bytes.
 	RollbackOverhead = 34
-	// BackupIsAhead is part of the text with which every release refuses a backup that is ahead of the group.
-	BackupIsAhead = "is ahead of the cluster"
-	// BackupOfApplication is the same for a backup of another application.
-	BackupOfApplication = "the backup was made by application"
 )
 
 // Rollback is one step of a rollback to a backup. It is the parameter of the method set_back, and the body of an entry of

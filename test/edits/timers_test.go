@@ -16,6 +16,7 @@ import (
 	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/slowtest"
 	"github.com/oarlock/oarlock/internal/testcluster"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
@@ -231,6 +232,7 @@ func TestADismissalDoesNotCoverTheTimersOfAnotherBuild(t *testing.T) {
 				o.start(id, withVersionedIndex)
 				time.Sleep(checkTime)
 				require.Contains(t, o.statusOf(id).Checks.ReplayDiffers, "the work of a timer", "server %d has accepted the lost work", id)
+				require.Equal(t, wire.KindEarlyWrites, o.statusOf(id).Checks.ReplayKind)
 			}
 			require.Contains(t, o.awaitChecks(), "the work of a timer")
 		})

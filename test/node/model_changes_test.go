@@ -15,6 +15,7 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/testcluster"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/server/servertest"
@@ -290,7 +291,7 @@ func TestRollbackToALegacyBackupInitializesNewFields(t *testing.T) {
 	// The first cluster may have run for longer than this one. Its backup is refused until this cluster's time is as late.
 	for {
 		err = node.Rollback(ctx, file, oarlock.RollbackOptions{})
-		if err == nil || !strings.Contains(err.Error(), "is ahead of the cluster") {
+		if wire.KindOf(err) != wire.KindBackupAhead {
 			break
 		}
 		_, err = after.Propose(ctx, node, 40)

@@ -144,8 +144,8 @@ class LogThread(threading.Thread):
             self._stops.events_dropped()
         elif event.kind == EventKind.FENCED:
             self._stops.group_stopped(event.group, event.text)
-        elif event.kind == EventKind.PROBLEM:
-            self._stops.problem_found(event.text)
+        elif event.kind == EventKind.PROBLEM and event.group == 0:  # Each of many shards could cost a status.
+            self._stops.problem_found()
 
     def free_subscription(self) -> None:
         """Frees the subscription. This also works if the thread was never started."""

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import logging
 
-from ._errors import translate_advice
+from ._errors import Closed, UsageError, translate_advice
 from ._ffi import _abi, _header
 from ._locks import Mutex
 from ._status import Status
@@ -13,8 +14,6 @@ DEFAULT_HANDLER = logging.NullHandler()
 """Discards the log of a program that has no handler of its own."""
 
 _DEFAULT_GROUP = 1
-_STOPPED_SHARDS = "have stopped after a failure"  # These words identify that problem among those of a server.
-_BOOTSTRAP_COMMAND = "`oarlock bootstrap "
 
 log = logging.getLogger("oarlock.server")
 
@@ -39,6 +38,7 @@ class StopPrinter:
 
     def watch_server(self) -> None:
         """Waits until the started server stops or is closed."""
+        self.problem_found()  # Its event may have come before the server had a status.
         lib = _abi.library()
         status = lib.server_wait_stopped(self._server, _header.FOREVER)
         if status != Status.ERR_CLOSED:
@@ -49,18 +49,24 @@ class StopPrinter:
         if group != _DEFAULT_GROUP:
             self._print(f"{self._name} has stopped group {group}", translate_advice(error))
 
-    def problem_found(self, problem: str) -> None:
-        """Handles a new problem. Unlike other waits at the start, that for a bootstrap never ends by itself."""
-        if _BOOTSTRAP_COMMAND in problem:
-            self._print(f"{self._name} waits", translate_advice(problem))
+    def problem_found(self) -> None:
+        """Handles a new problem of the server. Unlike other waits at the start, that for a bootstrap never ends by itself."""
+        self._print_problems("needs_bootstrap", f"{self._name} waits")
 
     def events_dropped(self) -> None:
         """Looks for stopped shards, whose events may be among the dropped ones."""
+        self._print_problems("shards_stopped", self._name)
+
+    def _print_problems(self, kind: str, subject: str) -> None:
         if _is_logging_set_up():
             return
-        for problem in _abi.call_for_text(_abi.library().server_problems, self._server).split("\n"):
-            if _STOPPED_SHARDS in problem:
-                self._print(self._name, translate_advice(problem))
+        try:
+            status = json.loads(_abi.call_for_text(_abi.library().server_status_json, self._server))
+        except (UsageError, Closed):  # The server is still starting, or was closed.
+            return
+        for problem in status["kinds"]:
+            if problem["kind"] == kind:
+                self._print(subject, translate_advice(problem["text"].replace("\n", " ")))
 
     def _print(self, subject: str, error: str) -> None:
         if _is_logging_set_up() or logging.lastResort is None:

@@ -6,8 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
@@ -99,12 +99,9 @@ func Problems(st server.Status) []string {
 		problems = append(problems, "stopped: "+st.Err.Error())
 	}
 	for _, problem := range st.Troubles {
-		if !strings.HasPrefix(problem, shutdownNotice) {
+		if st.Kinds.Of(problem) != wire.KindStopping {
 			problems = append(problems, problem)
 		}
 	}
 	return append(problems, shardProblems(shards)...)
 }
-
-// shutdownNotice begins the entry of Status.Troubles with which a server announces that it is being closed.
-const shutdownNotice = "shutting down;"

@@ -285,7 +285,7 @@ func (s *Stopped) copySnapshot(to io.Writer, meta raft.SnapshotMeta) error {
 
 // withOriginalPath replaces the path of the temporary copy in an error message by the path of the data directory.
 func (s *Stopped) withOriginalPath(err error) error {
-	if err == nil || s.copyDir == "" || !strings.Contains(err.Error(), s.copyDir) {
+	if err == nil || s.copyDir == "" {
 		return err
 	}
 	return &originalPathError{err: err, copied: s.copyDir, dir: s.Dir}

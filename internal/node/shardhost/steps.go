@@ -15,6 +15,7 @@ import (
 	"github.com/oarlock/oarlock/internal/internals"
 	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/internal/placement"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
@@ -84,6 +85,9 @@ func (h *Host) noteFailure(id raft.GroupID, action placement.Action, err error) 
 	_, known := h.failures[id]
 	delete(h.failures, id)
 	if err != nil {
+		if action == placement.Open {
+			err = wire.KindCannotOpen(id).Mark(err)
+		}
 		h.failures[id] = fmt.Errorf("cannot %s group %d: %w", action, id, err)
 	}
 	var problem error

@@ -13,6 +13,7 @@ import (
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/bubble"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server/servertest"
 	"github.com/oarlock/oarlock/statemachine"
@@ -74,6 +75,9 @@ func TestCaughtUpServersReportOnlyTheLatestRollback(t *testing.T) {
 			require.Len(t, answers, 3)
 			for _, a := range answers {
 				require.Len(t, a.Status.RestoreReports, dropped, "server %d", a.ID)
+				for _, report := range a.Status.RestoreReports {
+					require.Equal(t, wire.KindDroppedData, a.Status.Kinds.Of(report))
+				}
 			}
 		}
 	})

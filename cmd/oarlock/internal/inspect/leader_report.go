@@ -162,9 +162,20 @@ func (at *LeaderReport) allReachable() bool {
 	})
 }
 
+// Follows reports whether the leader is in contact with another member, and sends it entries.
+func (at *LeaderReport) Follows(m raft.Member) bool {
+	p, known := at.progress(m)
+	isHeard := known && p.Silent != raft.Never && p.Silent <= at.recentSilence
+	return !at.isLeader(m) && isHeard && p.State != raft.ProgressSnapshot.String()
+}
+
+func (at *LeaderReport) isLeader(m raft.Member) bool {
+	return m.ID == at.Status.Server && m.Store == at.Status.Store
+}
+
 // DescribeMember returns a member's state as the leader sees it.
 func (at *LeaderReport) DescribeMember(m raft.Member) string {
-	if m.ID == at.Status.Server && m.Store == at.Status.Store {
+	if at.isLeader(m) {
 		return at.Group.Role
 	}
 	p, known := at.progress(m)

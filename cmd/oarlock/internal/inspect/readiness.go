@@ -327,8 +327,7 @@ func (r Readiness) checkAccepts(leader raft.ServerID, g *client.GroupStatus) *no
 
 // isInContact reports whether a member is the leader, or follows it.
 func (at *LeaderReport) isInContact(m raft.Member) bool {
-	state := at.DescribeMember(m)
-	return state == at.Group.Role || strings.HasPrefix(state, "follows")
+	return at.isLeader(m) || at.Follows(m)
 }
 
 func (r Readiness) clientAddress(m raft.Member) string {
