@@ -84,46 +84,56 @@ class Variant(NamedTuple):
 
 
 @dataclasses.dataclass(frozen=True, eq=False)
-class Type:
-    """The declared type at one position in a state, a call or a result."""
+class _Position:
+    """What every type has."""
 
     kind: str  # The name in a schema, such as "int", "dict[str]", "tuple[2]" or "object".
     path: str  # The position in a schema. It names only the classes in unions, so others can be renamed.
     where: str  # The position in messages.
     cls: Any = None  # The class of the values; None for Any, unions, recursion and the arguments of a method.
     optional: bool = False
-    container: Any = None  # Such as Counter or deque. It is sent like ``cls``, which is then dict or list.
+
+
+@dataclasses.dataclass(frozen=True, eq=False)
+class _Scalar(_Position):
+    """The values of a Literal, of an enum, or of another class that is written as one scalar."""
+
     choices: tuple[Any, ...] = ()  # The values of a Literal. They are not in the schema, so only callers check them.
+    form: Optional[Form] = None  # How the values are written, if the class is an enum or is in ALL_FORMS.
+    members: frozenset[str] = frozenset()  # The names of an enum's members.
+
+
+@dataclasses.dataclass(frozen=True, eq=False)
+class _Container(_Position):
+    """The keys and the elements of a container."""
+
+    container: Any = None  # Such as Counter or deque. It is sent like ``cls``, which is then dict or list.
+    abstract: bool = False  # It is declared as a Sequence or a Mapping.
+    children: tuple[Type, ...] = ()  # The elements of a container: one type for all, or one for each.
     key: Any = None  # The class of a dict's keys.
     key_choices: tuple[Any, ...] = ()
     key_type: Optional[Type] = None  # The type of a dict's keys, unless they are in KEYS.
-    form: Optional[Form] = None  # How the values are written, if the class is an enum or is in ALL_FORMS.
-    members: frozenset[str] = frozenset()  # The names of an enum's members.
-    children: tuple[Type, ...] = ()  # The elements of a container: one type for all, or one for each.
+
+    @property
+    def paired(self) -> bool:
+        """Whether this is a dict whose keys MessagePack cannot hold, so that it is sent as a list of pairs."""
+        return self.key_type is not None and self.key_type.form is None
+
+    @property
+    def fixed(self) -> bool:
+        """Whether this is a tuple with a fixed length."""
+        return self.cls is tuple and self.kind != "tuple[...]"
+
+
+@dataclasses.dataclass(frozen=True, eq=False)
+class _Object(_Position):
+    """The fields of a class or the arguments of a method, and how an instance is built."""
+
     fields: tuple[Field, ...] = ()
-    dropped: frozenset[str] = frozenset()  # The keys of fields, or the members, that the program no longer has.
-    attributes: frozenset[str] = frozenset()  # Attributes that the class declares without making them fields.
-    local: frozenset[str] = frozenset()  # Attributes that are not part of the state.
-    discarded: frozenset[str] = frozenset()  # The dropped names, which a restore also removes from the attributes.
-    renamed: Mapping[str, str] = dataclasses.field(default_factory=dict)  # The first names, by present name.
-    inactive: frozenset[str] = frozenset()  # Fields and attributes that are outside the active schema.
-    inactive_defaults: Mapping[str, Any] = dataclasses.field(default_factory=dict)  # Their constant ``default``, by name.
-    awaited: frozenset[str] = frozenset()  # Inactive fields of a model, in a type that still lists them.
-    moved: Mapping[str, set[str]] = dataclasses.field(default_factory=dict)  # The inactive names that each subclass keeps.
     constructed: bool = False  # The constructor runs code of the application.
-    abstract: bool = False  # It is declared as a Sequence or a Mapping.
     record: Optional[Record] = None  # How the fields are read and set, if the class is not a dataclass.
     layout: Optional[Layout] = None  # It is set for an ordinary class, whose kind is "object" too.
-    variants: tuple[Variant, ...] = ()  # The members of a union, sorted by name.
-    annotated: str = ""  # How ``widened`` refers to the field, the argument or the result that has this union.
-    widened_from: Optional[type] = None  # The class that ``widened`` gives for it.
-    target: Optional[Type] = dataclasses.field(default=None, repr=False)  # The enclosing type that this one repeats.
-    indirect: bool = False  # A state stores the values under another type: this is loose, a union, a TypedDict or a recursion.
-    classes: Optional[LooseClasses] = dataclasses.field(default=None, repr=False)  # It is set for a loose value.
-    family: str = ""  # "list" or "dict", for a loose value that is declared as a container.
-    held: tuple[Type, ...] = ()  # For a whole state, the declared classes that its loose values can hold.
     parameters: tuple[Any, ...] = ()  # The int of Box[int], if the class is generic.
-    explains_names: bool = False  # The values are sent with their drop marks, and with a field that replaces an active one.
 
     @property
     def has_fields(self) -> bool:
@@ -143,35 +153,58 @@ class Type:
         """Whether pydantic converts and checks the fields with the program's own annotations, also in a replay."""
         return self.has_fields and hasattr(self.cls, "__pydantic_validator__")
 
-    @property
-    def declares_class(self) -> bool:
-        """Whether values of this class are known only through an annotation."""
-        return self.cls is not None and (self.has_fields or bool(self.members) or (self.form is not None and self.cls in DECLARED_FORMS))
-
-    @property
-    def is_any(self) -> bool:
-        """Whether the values are written like Any. Loose values are, but only in a state."""
-        return self.kind == "any" or (self.kind == LOOSE and self.path.startswith(("state", LOOSE)))
-
-    @functools.cached_property
-    def holds_loose_values(self) -> bool:
-        """Whether this type, or one inside it, is loose."""
-        return any(t.kind == LOOSE for t in self.walk())
-
-    @property
-    def paired(self) -> bool:
-        """Whether this is a dict whose keys MessagePack cannot hold, so that it is sent as a list of pairs."""
-        return self.key_type is not None and self.key_type.form is None
-
     @functools.cached_property
     def keys(self) -> dict[str, str]:
         """The keys of the fields, by name."""
         return {field.name: field.key for field in self.fields}
 
+
+@dataclasses.dataclass(frozen=True, eq=False)
+class _Names(_Position):
+    """The names that a class has besides its fields, and those that it had in earlier programs."""
+
+    attributes: frozenset[str] = frozenset()  # Attributes that the class declares without making them fields.
+    local: frozenset[str] = frozenset()  # Attributes that are not part of the state.
+    dropped: frozenset[str] = frozenset()  # The keys of fields, or the members, that the program no longer has.
+    discarded: frozenset[str] = frozenset()  # The dropped names, which a restore also removes from the attributes.
+    renamed: Mapping[str, str] = dataclasses.field(default_factory=dict)  # The first names, by present name.
+
     @functools.cached_property
     def drop_marks(self) -> dict[str, None]:
         """The entries that tell an older caller which fields the program has dropped, and has not renamed."""
         return dict.fromkeys(DROP_MARK + key for key in sorted(self.dropped))
+
+    def first_name(self, name: str) -> str:
+        """Returns the name under which schemas and snapshots have an attribute."""
+        return self.renamed.get(name, name)
+
+    def present_name(self, first: str) -> str:
+        """The inverse of ``first_name``."""
+        return next((name for name, old in self.renamed.items() if old == first), first)
+
+    def option_name(self, name: str) -> str:
+        """Returns how the arguments of ``replicated`` refer to a field or an attribute."""
+        return name if self.path == "state" else f"{self.cls.__name__}.{name}"
+
+
+@dataclasses.dataclass(frozen=True, eq=False)
+class _Activation(_Position):
+    """How the program differs from the active schema."""
+
+    inactive: frozenset[str] = frozenset()  # Fields and attributes that are outside the active schema.
+    inactive_defaults: Mapping[str, Any] = dataclasses.field(default_factory=dict)  # Their constant ``default``, by name.
+    awaited: frozenset[str] = frozenset()  # Inactive fields of a model, in a type that still lists them.
+    moved: Mapping[str, set[str]] = dataclasses.field(default_factory=dict)  # The inactive names that each subclass keeps.
+    explains_names: bool = False  # The values are sent with their drop marks, and with a field that replaces an active one.
+
+
+@dataclasses.dataclass(frozen=True, eq=False)
+class _Union(_Position):
+    """The members of a union, and the type that it was widened from."""
+
+    variants: tuple[Variant, ...] = ()  # The members of a union, sorted by name.
+    annotated: str = ""  # How ``widened`` refers to the field, the argument or the result that has this union.
+    widened_from: Optional[type] = None  # The class that ``widened`` gives for it.
 
     @functools.cached_property
     def by_class(self) -> dict[type, Variant]:
@@ -182,6 +215,40 @@ class Type:
     def by_name(self) -> dict[str, Type]:
         """The types of the members of a union."""
         return {variant.name: variant.type for variant in self.variants}
+
+
+@dataclasses.dataclass(frozen=True, eq=False)
+class _Indirection(_Position):
+    """Where a recursion or a loose value finds its types."""
+
+    indirect: bool = False  # A state stores the values under another type: this is loose, a union, a TypedDict or a recursion.
+    target: Optional[Type] = dataclasses.field(default=None, repr=False)  # The enclosing type that this one repeats.
+    classes: Optional[LooseClasses] = dataclasses.field(default=None, repr=False)  # It is set for a loose value.
+    family: str = ""  # "list" or "dict", for a loose value that is declared as a container.
+    held: tuple[Type, ...] = ()  # For a whole state, the declared classes that its loose values can hold.
+
+    @property
+    def is_any(self) -> bool:
+        """Whether the values are written like Any. Loose values are, but only in a state."""
+        return self.kind == "any" or (self.kind == LOOSE and self.path.startswith(("state", LOOSE)))
+
+
+@dataclasses.dataclass(frozen=True, eq=False)
+class Type(_Indirection, _Union, _Activation, _Names, _Object, _Container, _Scalar):
+    """The declared type at one position in a state, a call or a result, as a node of a tree.
+
+    Each base has one job. They are not separate objects, because the codecs would then pay for another lookup with each value.
+    """
+
+    @property
+    def declares_class(self) -> bool:
+        """Whether values of this class are known only through an annotation."""
+        return self.cls is not None and (self.has_fields or bool(self.members) or (self.form is not None and self.cls in DECLARED_FORMS))
+
+    @functools.cached_property
+    def holds_loose_values(self) -> bool:
+        """Whether this type, or one inside it, is loose."""
+        return any(t.kind == LOOSE for t in self.walk())
 
     @functools.cached_property
     def generated(self) -> dict[Any, Any]:
@@ -199,23 +266,6 @@ class Type:
     def inner_classes(self) -> frozenset[type]:
         """The classes with fields at the positions inside this type."""
         return frozenset((t.target or t).cls for t in self.walk() if (t.target or t).has_fields and t is not self)
-
-    @property
-    def fixed(self) -> bool:
-        """Whether this is a tuple with a fixed length."""
-        return self.cls is tuple and self.kind != "tuple[...]"
-
-    def first_name(self, name: str) -> str:
-        """Returns the name under which schemas and snapshots have an attribute."""
-        return self.renamed.get(name, name)
-
-    def present_name(self, first: str) -> str:
-        """The inverse of ``first_name``."""
-        return next((name for name, old in self.renamed.items() if old == first), first)
-
-    def option_name(self, name: str) -> str:
-        """Returns how the arguments of ``replicated`` refer to a field or an attribute."""
-        return name if self.path == "state" else f"{self.cls.__name__}.{name}"
 
     @functools.cached_property
     def inner(self) -> list[Type]:
