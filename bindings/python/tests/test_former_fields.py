@@ -27,8 +27,6 @@ class Crate:
     parts: list[Part]
 
 
-pytestmark = pytest.mark.skipif("ounces" not in Part.__annotations__, reason="attrs copies no annotation in this Python")
-
 # The container of the state's field, its values, and the argument.
 PLACES = {
     "row": (oarlock.Table, Part, int),

@@ -6,7 +6,7 @@ import re
 from collections.abc import Container, Iterable
 from typing import NamedTuple
 
-from .._values._attrs import caches_of
+from .._values._attrs import cached_annotations, caches_of
 from .._values._schema import ProgramMismatch
 from .._values._types import Type, go_name
 from ._refusals import Finding, Refusals
@@ -31,7 +31,7 @@ def _former_field(t: Type, name: str, is_in_rows: bool) -> _FormerField:
 
 
 def _is_annotated(cls: type, name: str) -> bool:
-    return any(name in getattr(base, "__annotations__", ()) for base in cls.__mro__)
+    return any(name in cached_annotations(base) for base in cls.__mro__)
 
 
 class FormerFields:

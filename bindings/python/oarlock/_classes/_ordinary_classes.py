@@ -231,15 +231,17 @@ def layout_of(cls: Any, local: frozenset[str], known: dict[str, type], unchecked
     for name in constructor.without_source:
         layout.refusals.append(f"{cls.__name__}: the source of {name} is not available, and only that shows the fields: run the program from its .py files")
     declared = {}
+    kept = {name for name in _attrs.caches_of(cls) if name in unchecked or f"{cls.__name__}.{name}" in unchecked}  # See FormerFields.
     for base in reversed(_own_bases(cls)):
-        declared.update({name: evaluate(hint, {**known, **names_in_class(base)}) for name, hint in annotations_of(base).items()})
+        hints = {**annotations_of(base), **{name: hint for name, hint in _attrs.cached_annotations(base).items() if name in kept}}
+        declared.update({name: evaluate(hint, {**known, **names_in_class(base)}) for name, hint in hints.items()})
     class_values = unannotated(cls)
     overridden = sorted(_assigned_on_self(cls).intersection(class_values)) if class_values else []
     for name in dict.fromkeys([*declared, *constructor.attributes, *overridden]):
         hint = declared.get(name, constructor.annotations.get(name))
         is_computed = isinstance(_member(cls.__mro__, name)[1], (property, functools.cached_property))
         if _attrs.caches_of(cls).get(name) and name not in constructor.attributes:  # attrs has copied the annotation of its result.
-            is_computed = name not in unchecked and f"{cls.__name__}.{name}" not in unchecked  # See FormerFields.
+            is_computed = name not in kept
         if name in local:
             layout.local[name] = None if name in constructor.read else constructor.attributes.get(name, Inferred()).make
         elif not is_computed and typing.ClassVar not in (hint, typing.get_origin(hint)):

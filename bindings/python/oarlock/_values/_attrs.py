@@ -7,10 +7,12 @@ import decimal
 import functools
 import sys
 from collections.abc import Callable, Iterable
+from types import FunctionType
 from typing import Any, Optional
 
 from .._failures import is_ours
 from .._running import running
+from ._hints import annotations_of
 
 CACHED_HASH = "_attrs_cached_hash"  # It differs between processes. None stands for a hash that is not computed yet.
 
@@ -62,6 +64,12 @@ def caches_of(cls: type) -> dict[str, Any]:
         if is_generated(hasher := members.get("__hash__")) and CACHED_HASH in hasher.__code__.co_names:  # type: ignore[union-attr]
             found[CACHED_HASH] = None
     return found
+
+
+def cached_annotations(cls: type) -> dict[str, Any]:
+    """Returns the annotations that attrs copies into a class from its cached properties. Since Python 3.14 the class loses them."""
+    own = {name: annotations_of(function) for name, function in caches_of(cls).items() if type(function) is FunctionType and name in vars(cls)}
+    return {name: hints["return"] for name, hints in own.items() if "return" in hints and annotations_of(cls)}
 
 
 def is_cache(cls: type, name: str) -> bool:
