@@ -10,8 +10,10 @@ from conftest import SEED
 from one_replica import OneReplica, marked, upgraded
 
 PROGRAM = """
-import copy, dataclasses, heapq, oarlock, pydantic
+import contextlib, copy, dataclasses, heapq, oarlock, pydantic
 from oarlock.collections import Queue
+
+QUIET = contextlib.suppress(KeyError)
 
 class Book:
     def __init__(self):
@@ -163,6 +165,7 @@ ROUTES = {
     "x = self.titles\n        if self.loans: x = []\n        else: x = same(x)": True,
     "x = self.titles\n        try: x = self.loans['a'][:]\n        except KeyError: x = x[:]": False,
     "x = self.titles\n        try: x = self.loans['a'][:]\n        except KeyError: pass": True,
+    "x = self.titles\n        with QUIET: x = self.loans['a'][:]": True,
 }  # fmt: skip
 WRITES = ["x.sort()", "x.reverse()", "x[0] = x[1]", "del x[0]", "x += [x[0]]", "heapq.heappop(x)", "shorten(x)", "shorten(items=x)", "self.cut(x)"]
 READS = ["sorted(x)", "x = x + x", "x.count(1)", "n = len(x); n += 1", "shorten(x[:])", "self.cut(x, really=False)"]

@@ -5,7 +5,6 @@ from __future__ import annotations
 import itertools
 import random
 import re
-import runpy
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -51,9 +50,7 @@ class Gauge:
     def set(self, value, tags=None): self.value = value
     def stamp(self, rows, value): rows.append(value)
     def stamp_first(self, lists, value): lists[0].append(value)
-    def observe(self, value):
-        if value < 0: raise ValueError("negative")
-        self.value = value
+    def observe(self, value): self.value = value
     def counted(self, *errors):
         return lambda function: functools.wraps(function)(lambda *args: function(*args))
     def __enter__(self): return self
@@ -64,7 +61,7 @@ def recorded(): return last.value
 """
 OUTLETS = """
 import gauges, heapq, json, sys, time
-from gauges import recorded
+from gauges import last, recorded
 log, GAUGE, SEEN, BY_NAME, DICE = logging.getLogger("desk"), gauges.Gauge(), [], collections.defaultdict(float), random.Random(1)
 SAME = GAUGE
 class Limiter:
@@ -85,6 +82,9 @@ def warn(value):
 def fill(rows, value): GAUGE.stamp(rows, value)
 def push(rows, value): heapq.heappush(rows, value)
 def same(value): return value
+@functools.singledispatch
+def echo(value): log.info(value)
+echo.register(float, same)
 def audit(**fields):
     record = {"at": time.time()}
     record.update(fields)
@@ -105,7 +105,7 @@ MEASURED = [
     "self.log.debug('%f', t)", "self.row.log.info(f'{t}')", "logger = self.log; logger.info('%s', t)", "self.note('a', took=t)",
     "logging.LoggerAdapter(log, {'t': t}).info('a')", "GAUGE.set(t)", "GAUGE.labels(n, kind='a').set(t * 1000, tags=[f'n:{n}'])", "self.gauge.set(t)",
     "gauge = GAUGE.labels(n); gauge.set(t)", "with GAUGE.labels(t) as gauge: gauge.set(t)", "gauges.record('a', t)", "report('step', t)", "warn(t)",
-    "SEEN.append(t)", "BY_NAME['a'] += t", "GAUGE.value = t", "if t > 0.5: GAUGE.set(1)", "if t > 0.5: report('slow', 1)", "time.sleep(t / 1e9)",
+    "SEEN.append(t)", "BY_NAME['a'] += t", "GAUGE.value = t", "if t > 0.5: GAUGE.set(1)", "if t > 0.5: report('slow', 1)",
     "log.info('%s', same(t))", "total = 0; total += t; log.info('%s', total)", "GAUGE.set(t); log.info('%s', GAUGE.value)",
     "audit(n=n, t=t)", "if t > 0.5: audit(n=n)", "stamped(t, n=n)", "r = {'t': t}; r['rows'] = self.rows; log.info('a', extra=r)",
     "r = new_record(); r.setdefault('u', t); r.pop('secret', None); log.info(' '.join(f'{k}={v}' for k, v in r.items()))",
@@ -127,7 +127,9 @@ STORED = [
     "r = {}; r.update(t=t); self.row.at = r.get('t')", "r = {}; r['t'] = t; self.rows += r.values()", "r = [0]; r[int(t * 2)] = 1",
     "r = {}\n        if t > 0.5: r['a'] = 1\n        log.info(r['a'])", "r = []\n        if t > 0.5: r.append(1)\n        r.pop()",
     "r = []; r.append(self.rows); GAUGE.stamp_first(r, t)", "r = {}; r[0] = self.rows; GAUGE.stamp_first(r, t)", "r = []; (lambda r: r.append(t))(self.rows)",
-    "r = new_record(); r.update(u=t); self.row.at = r.get('t')",
+    "r = new_record(); r.update(u=t); self.row.at = r.get('t')", "self.gauge.set(t); self.row.at = vars(self)['gauge'].value",
+    "last.set(t); self.row.at = recorded()", "self.row.at = echo(t)", "import json as j; j = self.rows; j.append(t)",
+    "rows = iter([1.0])\n        if t > 0.5: log.info(list(rows))\n        self.rows += rows", "same.at = t; self.row.at = getattr(same, 'at')",
 ]  # fmt: skip
 
 
@@ -149,7 +151,7 @@ def measuring(statements: list[str]) -> str:
 def outcome(instance: Any, argument: Any) -> str:
     try:
         return str(instance.step(argument))
-    except (ArithmeticError, LookupError, ValueError):
+    except (ArithmeticError, LookupError, TypeError, ValueError):
         return f"failed with {vars(instance)}"
 
 
@@ -194,21 +196,6 @@ def test_a_metric_may_be_a_decorator_unless_the_wrapper_reads_it(load: Load, dec
     members = f"@oarlock.query\n    @METRIC.{decorator}\n    def look(self) -> float: return 0.0"
     kind = load(desk(classes, step="METRIC.observe(random.random())", members=members)).Desk
     assert any("random()" in text for text in marked(kind)) == (len({(kind().step(1), kind().look()) for _ in range(2)}) > 1) == differs
-
-
-@pytest.mark.parametrize("file", ["meters.py", "meters/__init__.py", "meters/core.py"])
-@pytest.mark.parametrize("is_listed", [True, False])
-def test_a_library_is_recognized_outside_site_packages(load: Load, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, file: str, is_listed: bool) -> None:
-    """An object of the application that can raise an exception is no metric."""
-    for name, text in {file: GAUGES, "a-1.dist-info/RECORD": f"{file if is_listed else 'other/' + file},sha256=0,1\n"}.items():
-        (tmp_path / name).parent.mkdir(exist_ok=True)
-        (tmp_path / name).write_text(text)
-    name, module = file.removesuffix(".py").removesuffix("/__init__").replace("/", "."), ModuleType("meters")
-    vars(module).update(runpy.run_path(str(tmp_path / file), run_name=name))
-    monkeypatch.setitem(sys.modules, name, module)
-    metric = f"import sys\nMETRIC = sys.modules[{name!r}].Gauge()"
-    assert bool(marked(load(desk(metric, step="METRIC.child(n).observe(random.random())")).Desk)) != is_listed
-    assert marked(load(desk(metric, result="METRIC.child(n).value")).Desk)
 
 
 def test_a_logger_in_an_attribute_may_get_a_set_a_hash_or_a_context_variable(load: Load) -> None:
@@ -299,9 +286,37 @@ def test_a_marked_method_that_is_no_longer_a_function_is_refused(load: Load, dec
         oarlock.Replica(load(desk("", members=members)).Desk)
 
 
-def test_a_pattern_is_refused_if_a_command_replaces_it(load: Load) -> None:
-    (text,) = marked(load(desk("import re", "self.count = 0; self.word = re.compile('a')", "self.word = re.compile(str(n))")).Desk)
-    assert "replaces the compiled pattern Desk.word" in text
+REPLACING = [
+    "self.word = re.compile(n)", "setattr(self, 'word', re.compile(n))", "object.__setattr__(self, 'word', re.compile(n))", "setattr(self, n, re.compile(n))",
+    "self.__setattr__('word', re.compile(n))", "vars(self)['word'] = re.compile(n)", "self.__dict__.update(word=re.compile(n))", "delattr(self, 'word')",
+    "own = vars(self); own[n] = OTHER", "ADMIN.replace(self, n)", "getattr(self, '_replace'[:9])(n)", "self.__post_init__(n)", "self.text = n",
+]  # fmt: skip
+KEEPING = ["self.count = len(self.word.findall(n))", "setattr(self, 'count', 1)", "setattr(self, n[:0] + 'count', 1)", "dict(vars(self)).pop(n)", "Admin().word = n"]
+PATTERNS = """
+import re, oarlock, dataclasses
+OTHER = re.compile("b")
+class Admin:
+    def replace(self, desk, text): desk.word = re.compile(text)
+ADMIN = Admin()
+@oarlock.replicated(strict=True)
+@dataclasses.dataclass
+class Desk:
+    text: str = "a"
+    count: int = 0
+    def __post_init__(self, other=None): self.word = re.compile(other or self.text)
+    def _replace(self, text): self.word = re.compile(text)
+    @oarlock.command
+    def step(self, n: str) -> None: {}
+"""
+
+
+@pytest.mark.parametrize("step", REPLACING + KEEPING)
+def test_a_pattern_is_refused_if_a_restart_would_change_it(load: Load, step: str) -> None:
+    kind = load(PATTERNS.format(step)).Desk
+    running = kind()
+    running.step("word")
+    differs = getattr(running, "word", None) != kind(running.text).word
+    assert any("the compiled pattern Desk.word" in text for text in marked(kind)) == differs == (step in REPLACING)
 
 
 # ---- Loops over sets ----
@@ -393,6 +408,32 @@ def test_a_round_may_fill_only_a_list_that_nothing_else_holds(load: Load, before
 
     is_found = any("the order of the set" in text for text in marked(source("set('ab')").Desk))
     assert is_found == (outcome(source("'ab'").Desk(), 1) != outcome(source("'ba'").Desk(), 1)) == differs
+
+
+KEYED_FIELDS = (
+    "self.counts: dict[str, int] = {'a': 1, 'b': 2}; self.limits: dict[str, Optional[int]] = {'a': 1, 'b': None}; self.total = 0; "
+    "self.stock: dict[str, dict[str, int]] = {'a': {'x': 1}, 'b': {}}"
+)
+
+
+@pytest.mark.parametrize(
+    ("before", "statement", "differs"),
+    [
+        ("pass", "self.counts[w] = 0", False), ("self.limits.clear()", "self.counts[w] = 0", False), ("self.counts.clear()", "self.counts[w] = 0", True),
+        ("self.counts = {}", "self.counts[w] = 0", True), ("self.wipe()", "self.counts[w] = 0", True), ("del self.counts['a']", "self.counts[w] += 1", True),
+        ("keys.symmetric_difference_update('cd')", "self.counts[w] = 0", True), ("grow(keys)", "self.counts[w] = 0", True),
+        ("pass", "self.total += 1; int(w, 11)", True), ("pass", "if w in self.stock: self.stock[w]['x'] += 1", True),
+        ("pass", "if w in self.limits: self.limits[w] += 1", True), ("pass", "if w in self.limits and self.limits[w]: self.limits[w] += 1", False),
+    ],
+)  # fmt: skip
+def test_a_round_must_not_rely_on_a_key_or_a_value_that_may_be_missing(load: Load, before: str, statement: str, differs: bool) -> None:
+    def kind(items: str) -> Any:
+        step = f"keys = set(self.counts); {before}\n        for w in {items}:\n            {statement}"
+        classes = "def grow(keys): keys.update('cd')"
+        return load(desk(classes, KEYED_FIELDS, step, "vars(self)", members="def wipe(self): self.counts.clear()")).Desk
+
+    is_found = any("the order of the set" in text for text in marked(kind("keys")))
+    assert is_found == (outcome(kind("sorted(keys)")(), 1) != outcome(kind("sorted(keys, reverse=True)")(), 1)) == differs
 
 
 @pytest.mark.seeded

@@ -10,14 +10,19 @@ import ast
 import collections
 import contextlib
 import functools
-from collections.abc import Mapping
-from types import FunctionType, MethodType, ModuleType
+import os
+import sys
+from collections.abc import Container, Mapping
+from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import Any
 
 from .._failures import is_application, is_ours
 from .._values._attrs import caches_of
 
 CONTAINER_METHODS = frozenset(name for cls in (list, set, dict, str, collections.deque, collections.Counter) for name in dir(cls))
+# The calls of these libraries never fail by design, and give their arguments only to logs and metrics.
+LOGGERS = ("logging", "structlog", "loguru")
+METRICS = ("prometheus_client", "statsd", "datadog", "opentelemetry", "sentry_sdk")
 
 _WRAPPERS: dict[Any, tuple[str, ...]] = {  # The attributes that hold the functions of each known type.
     staticmethod: ("__func__",),
@@ -67,9 +72,34 @@ def visible_names(function: Any) -> dict[str, Any]:
 def is_own(function: Any, packages: frozenset[str]) -> bool:
     """Reports whether the application defines a function."""
     module = str(function.__module__ if unwrap(function) is function else function.__globals__.get("__name__"))  # A wrapper has a copied name.
-    if module.startswith("pydantic."):  # Models inherit its methods, and `pip install --target` hides that it is a library.
-        return False
+    if module.startswith("pydantic.") or (is_in(module, METRICS + LOGGERS) and not is_in(module, packages)):
+        return False  # `pip install --target` hides that these are libraries.
     return not is_ours(module) and is_application(module, function.__code__.co_filename, packages)
+
+
+def module_name(value: Any) -> str:
+    """Returns the name of a module, or of the module that defines a function, a class or the class of an object."""
+    if issubclass(type(value), ModuleType):
+        return str(member_of(value, "__name__"))
+    if functions := functions_in(value):
+        return str(functions[0].__globals__.get("__name__"))
+    return str(value.__module__ if type(value) is BuiltinFunctionType else vars(type)["__module__"].__get__(value if bases_of(value) else type(value)))
+
+
+def is_in(module: str, packages: Container[str]) -> bool:
+    """Reports whether a module belongs to one of some packages."""
+    return module.partition(".")[0] in packages
+
+
+def is_installed(module: str) -> bool:
+    """Reports whether a module is in the folder for Python's packages."""
+    return not {"site-packages", "dist-packages"}.isdisjoint(str(member_of(sys.modules.get(module), "__file__")).split(os.sep))
+
+
+def is_standard(module: str) -> bool:
+    """Reports whether a module is part of Python."""
+    file = member_of(sys.modules.get(module), "__file__")
+    return module in sys.builtin_module_names if file is None else not is_installed(module) and not is_application(module, str(file), frozenset())
 
 
 def bases_of(cls: Any) -> tuple[type, ...]:

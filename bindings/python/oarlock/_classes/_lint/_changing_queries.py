@@ -13,7 +13,7 @@ from ..._values._types import Type
 from .._functions import called_name, is_cached, mangled, member_of, resolve
 from .._refusals import Finding
 from ._default_dicts import DEFAULT_DICT, default_dict_depths, inserting_reads
-from ._flow import NOTHING, Fact, Facts, Flow, Frame, is_called_by, subject_of
+from ._flow import NOTHING, Fact, Facts, Flow, Frame, is_called_by, owner_of_dict, subject_of
 from ._inference import Program
 from ._search import Body, Search
 
@@ -75,7 +75,7 @@ class _StoredValues(Flow):
         return frozenset(Fact(name, max(depth - 1, 0)) for name, depth in facts if _is_stored(name) or depth)
 
     def source(self, node: ast.AST, frame: Frame) -> Facts:
-        if (owner := _owner_of_dict(node, frame.body)) is not None:
+        if (owner := owner_of_dict(node, frame.body)) is not None:
             key = _constant_key(node, frame.body)
             return frozenset(map(Fact, self._fields_of(owner, key or "__dict__", frame, is_write=True)))
         if isinstance(node, ast.Attribute):
@@ -146,13 +146,6 @@ class _StoredValues(Flow):
 
 def _is_stored(name: str) -> bool:
     return name != _OBJECT and not name.startswith((_COPY, DEFAULT_DICT))
-
-
-def _owner_of_dict(node: ast.AST, body: Body) -> Optional[ast.AST]:
-    """Returns the object in ``vars(user)`` or ``user.__dict__``. That dict is no copy, so a write to it changes the object."""
-    if isinstance(node, ast.Call) and ast.unparse(node.func) == "vars" and "vars" not in body.names and node.args:
-        return node.args[0]
-    return node.value if isinstance(node, ast.Attribute) and node.attr == "__dict__" else None
 
 
 def _constant_key(node: ast.AST, body: Body) -> str:

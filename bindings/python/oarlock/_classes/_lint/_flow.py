@@ -10,6 +10,7 @@ import itertools
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, NamedTuple, Optional
 
+from ..._values._objects import RESOURCES
 from .._functions import bases_of, called_name, functions_in, layers_of, resolve, unwrap
 from ._inference import CONTAINERS_MAX
 from ._search import CONSTRUCTORS, Body
@@ -76,7 +77,7 @@ class Frame:
 
     def merge_branches(self, statement: ast.AST) -> None:
         """After a compound statement, forgets the earlier values of each variable that all its branches replace."""
-        branches = [branch for branch in _branches(statement) if not (branch and isinstance(branch[-1], _EXITS))]
+        branches = [branch for branch in _branches(statement, self.body) if not (branch and isinstance(branch[-1], _EXITS))]
         for assignments in self._assignments.values() if branches else ():
             last = [max((at for at, (scope, _) in enumerate(assignments) if scope is branch), default=-1) for branch in branches]
             if min(last) >= 0:
@@ -117,14 +118,18 @@ def _options_of_decorator(body: Body) -> dict[str, bool]:
     return {name: bool(value) for name, value in outer.items() if value is None or type(value) is bool}
 
 
-def _branches(statement: ast.AST) -> list[list[ast.stmt]]:
+def _branches(statement: ast.AST, body: Body) -> list[list[ast.stmt]]:
     """Returns blocks of which one has run to its end if the code after a statement runs."""
     if isinstance(statement, ast.If):
         return [statement.body, statement.orelse]
     if isinstance(statement, ast.Try):
         return [statement.body, *(handler.body for handler in statement.handlers)]
-    is_plain_with = isinstance(statement, ast.With) and not any(isinstance(item.context_expr, ast.Call) for item in statement.items)
-    return [getattr(statement, "body", [])] if is_plain_with else []  # A call may be that of suppress.
+    return [statement.body] if isinstance(statement, ast.With) and not any(_may_suppress(item.context_expr, body) for item in statement.items) else []
+
+
+def _may_suppress(manager: ast.expr, body: Body) -> bool:
+    """An attribute is a lock, because the state can hold no other context manager of a library."""
+    return isinstance(manager, ast.Call) or not issubclass(type(resolve(manager, body.names)), (type(None), *RESOURCES))
 
 
 def _statements(node: ast.AST) -> list[ast.AST]:
@@ -249,6 +254,24 @@ def is_called_by(call: ast.Call, callee: Body, body: Body) -> bool:
     if bases_of(called):
         return name == CONSTRUCTORS[0] and callee.owner is called
     return name == called_name(call) or any(callee.function in layers_of(function) for function in functions_in(called))
+
+
+def is_parameter(name: str, body: Body) -> bool:
+    """It includes those of inner functions."""
+    return any(isinstance(node, ast.arg) and node.arg == name for node in body.nodes)
+
+
+def assigned_values(name: str, body: Body) -> list[Optional[ast.AST]]:
+    """Returns the expression of each assignment to a variable, or None if it has none of its own."""
+    parents = (body.parents[node] for node in body.nodes if _is_store_of(name, node))
+    return [parent.value if isinstance(parent, (ast.Assign, ast.AnnAssign, ast.AugAssign)) else getattr(parent, "context_expr", None) for parent in parents]
+
+
+def owner_of_dict(node: ast.AST, body: Body) -> Optional[ast.AST]:
+    """Returns the object in ``vars(user)`` or ``user.__dict__``. That dict is no copy, so a write to it changes the object."""
+    if isinstance(node, ast.Call) and ast.unparse(node.func) == "vars" and "vars" not in body.names and node.args:
+        return node.args[0]
+    return node.value if isinstance(node, ast.Attribute) and node.attr == "__dict__" else None
 
 
 def subject_of(call: ast.Call, body: Body) -> Optional[ast.AST]:

@@ -27,7 +27,7 @@ def imported_names(definition: ast.AST, package: Optional[str]) -> dict[str, Any
 
 @functools.lru_cache(maxsize=1024)
 def _imports(definition: ast.AST) -> list[tuple[str, str, str]]:
-    """Returns each name with its module, and with its name in that module, if any."""
+    """Returns each name with its module, and with its name in that module, if any. A name that also gets other values is a variable."""
     found = []
     for node in ast.walk(definition):
         if isinstance(node, ast.ImportFrom):
@@ -36,4 +36,6 @@ def _imports(definition: ast.AST) -> list[tuple[str, str, str]]:
             for alias in node.names:
                 package = alias.name.partition(".")[0]
                 found.append((alias.asname, alias.name, "") if alias.asname else (package, package, ""))
-    return found
+    statements = (node for node in ast.walk(definition) if isinstance(node, ast.Assign) and ast.unparse(node.value) != "None")  # None is a fallback.
+    assigned = {ast.unparse(target) for statement in statements for target in statement.targets}
+    return [each for each in found if each[0] not in assigned]

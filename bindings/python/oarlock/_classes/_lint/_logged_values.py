@@ -9,15 +9,17 @@ from __future__ import annotations
 import ast
 import collections
 import enum
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, Optional
 
 from ..._values._forms import FORMS
 from ..._values._types import SCALARS
 from .._functions import bases_of, called_name, functions_in, resolve
-from ._flow import arguments_of, is_called_by
+from ._failing_calls import steps
+from ._flow import arguments_of, assigned_values, is_called_by, is_parameter
 from ._inference import UNKNOWN, Program
-from ._outside_objects import OutsideObjects, Place, steps
+from ._outside_objects import OutsideObjects, Place
+from ._reach import is_reporter
 from ._search import Body
 
 # These functions and methods change nothing, and their results are immutable.
@@ -35,13 +37,13 @@ _OPERATIONS = (ast.BinOp, ast.UnaryOp, ast.Compare, ast.FormattedValue, ast.Join
 _COMPREHENSIONS = (ast.ListComp, ast.GeneratorExp, ast.comprehension)
 _HARMLESS = (
     *_OPERATIONS, *_COMPREHENSIONS, ast.Constant, ast.Name, ast.Attribute, ast.BoolOp, ast.IfExp, ast.If, ast.Expr, ast.Pass, ast.Slice,
-    ast.operator, ast.unaryop, ast.cmpop, ast.boolop,
+    ast.Global, ast.Nonlocal, ast.operator, ast.unaryop, ast.cmpop, ast.boolop,
 )  # fmt: skip
 _ASSIGNMENTS = (ast.Assign, ast.AnnAssign, ast.AugAssign)
 
 
 class LoggedValues:
-    """A *metric* is any place outside the state whose own data reaches nothing but logs and metrics."""
+    """A *metric* is any place outside the state whose uses cannot fail, and whose data reaches nothing but logs and metrics."""
 
     def __init__(self, program: Program) -> None:
         self._objects = OutsideObjects(program)
@@ -107,12 +109,12 @@ class LoggedValues:
         is_unused, callees = isinstance(body.parents[call], ast.Expr), body.callees[call]
         if is_unused and not (callees and body.is_log_call(call)) and self.is_log_call(call, body):
             return True
-        if not callees and called_name(call) in _READING and self.is_only_logged(call, body):
+        if not callees and self._is_reading(call, body) and self.is_only_logged(call, body):
             return True
         if self._is_measurement(call, body) or self._is_call_on_message(call, body):
             return is_unused or self.is_only_logged(call, body)
         is_guessed = resolve(call.func, body.names) is None and bool(body.of(getattr(call.func, "value", call)) & UNKNOWN)
-        return bool(callees) and not is_guessed and all(self._is_argument_logged(node, call, callee, body) for callee in callees)
+        return bool(callees) and not is_guessed and not _dispatches(call, body) and all(self._is_argument_logged(node, call, callee, body) for callee in callees)
 
     def _is_argument_logged(self, node: ast.AST, call: ast.Call, callee: Body, body: Body) -> bool:
         signature = getattr(callee.definition, "args", None)
@@ -157,10 +159,12 @@ class LoggedValues:
         if isinstance(node, ast.Call):
             is_lookup = called_name(node) == "get" and any(not isinstance(key, ast.Constant) for key in node.args[:1])  # The get of a queue removes an item.
             if callees and self.is_log_call(node, body) == body.is_log_call(node):
-                is_harmless = resolve(node.func, body.names) is not None and all(map(self._only_logs, callees))
+                is_harmless = resolve(node.func, body.names) is not None and not _dispatches(node, body) and all(map(self._only_logs, callees))
             else:
-                is_harmless = is_lookup or called_name(node) in _READING or self.is_log_call(node, body)
+                is_harmless = is_lookup or self._is_reading(node, body) or self.is_log_call(node, body)
             is_harmless = is_harmless or self._is_measurement(node, body) or self._is_call_on_message(node, body)
+        elif isinstance(node, ast.Name) and any(map(_is_iterator, assigned_values(node.id, body))):  # Reading it removes its items.
+            is_harmless = self._are_uses_logged(node.id, body)
         elif isinstance(node, _ASSIGNMENTS):
             is_harmless = not callees and self._is_assignment_logged(node, body)
         elif isinstance(node, ast.Subscript):
@@ -168,6 +172,15 @@ class LoggedValues:
         else:
             is_harmless = not callees and isinstance(node, (*_HARMLESS, ast.Starred))
         return is_harmless and all(self.has_no_effect(child, body) for child in body.children(node))
+
+    def is_report(self, call: ast.Call, body: Body) -> bool:
+        """Reports whether a call only gives its arguments to a log or a metric."""
+        return self.is_log_call(call, body) or self._is_measurement(call, body) or self._is_call_on_message(call, body)
+
+    def _is_reading(self, call: ast.Call, body: Body) -> bool:
+        """Other objects than texts and loggers have a ``join`` or a ``bind`` too."""
+        name, places = called_name(call), (self._objects.place(step, body) for step in steps(call.func))
+        return name in _READING and (name not in ("join", "bind") or not any(place and self._objects.may_fail(call, place, body) for place in places))
 
     def _only_logs(self, body: Body) -> bool:
         """Reports whether a helper has neither an effect nor a result."""
@@ -221,18 +234,16 @@ class LoggedValues:
 
     # ---- Metrics ----
 
-    def is_metric_of_library(self, value: Any) -> bool:
-        """Reports whether a global object has a library's class, and the methods use none of its data."""
+    def is_metric(self, value: Any) -> bool:
+        """Reports whether the methods name a global object, and use it only as a metric."""
         place = Place(id(value), value)
-        is_seen = not self._objects.is_own(type(value)) and place.key in self._objects.uses
-        return is_seen and self._holds(("metric", place.key), lambda: self._is_never_read(place))
+        return bool(self._objects.uses(place)) and self._is_never_read(place)
 
     def _is_measurement(self, call: ast.Call, body: Body) -> bool:
         """Recognizes a call on a metric that gets nothing through which it could change the state."""
         places = self._metrics_in(call.func, body)
-        if not places or any(self._objects.may_raise(place, called_name(call)) for place in places):
-            return False
-        return all(self._is_detached(argument, body) for argument in (*call.args, *call.keywords))
+        is_trusted = all(is_reporter(place.value) for place in places)
+        return bool(places) and (is_trusted or all(self._is_detached(argument, body) for argument in (*call.args, *call.keywords)))
 
     def _is_write_logged(self, target: ast.AST, body: Body) -> bool:
         statement = body.parents[target]
@@ -250,28 +261,32 @@ class LoggedValues:
         path = list(steps(node))
         place = next(filter(None, (self._objects.place(step, body) for step in reversed(path))), None)
         if place is not None:
-            return [place] if self._holds(("metric", place.key), lambda: self._is_never_read(place)) else []
+            return [place] if self._is_never_read(place) and not self._objects.may_fail(node, place, body) else []
         name = getattr(path[-1], "id", "")
-        if name in seen or name not in body.variables or _is_parameter(name, body):
+        if name in seen or name not in body.variables or is_parameter(name, body):
             return []
-        found = [self._metrics_in(value, body, seen | {name}) if value else [] for value in _assigned_values(name, body)]
-        return [place for places in found for place in places] if all(found) else []
+        found = [self._metrics_in(value, body, seen | {name}) if value else [] for value in assigned_values(name, body)]
+        metrics = [place for places in found for place in places]
+        return metrics if all(found) and not any(self._objects.may_fail(node, place, body) for place in metrics) else []
 
     def _is_never_read(self, place: Place) -> bool:
-        entered, bodies, _ = self._objects.code
-        self.add(entered, bodies)
-        for node, body in self._objects.uses.get(place.key, ()):
-            if self._is_timing_decorator(node, place, body):
-                continue
-            is_read = isinstance(getattr(node, "ctx", None), ast.Load)
-            if not (self.is_only_logged(node, body) if is_read else self._is_write_logged(node, body)):
-                return False
-        return True
+        return all(self._are_uses_harmless(each) for each in (place, *self._objects.sharing_data(place)))
 
-    def _is_timing_decorator(self, node: ast.AST, place: Place, body: Body) -> bool:
-        """Recognizes the metric in ``@LATENCY.time()``. That line ran at the import, so only the wrapper can read the metric."""
-        path = next((path for line in getattr(body.definition, "decorator_list", ()) if node in (path := list(steps(line)))), None)
-        if path is None or any(self._objects.may_raise(place, getattr(step, "attr", "__enter__")) for step in path):
+    def _are_uses_harmless(self, place: Place) -> bool:
+        def is_harmless(node: ast.AST, body: Body) -> bool:
+            used = self._objects.place(node, body)  # A library has many values.
+            if used is not None and self._objects.may_fail(node, used, body):
+                return False
+            if isinstance(getattr(node, "ctx", None), (ast.Store, ast.Del)):
+                return self._is_write_logged(node, body)
+            return self._is_timing_decorator(node, body) or self.is_only_logged(node, body)
+
+        self.add(*self._objects.code[:2])
+        return self._holds(("metric", place.key), lambda: all(is_harmless(*use) for use in self._objects.uses(place)))
+
+    def _is_timing_decorator(self, node: ast.AST, body: Body) -> bool:
+        """Recognizes the metric in ``@LATENCY.time()`` or ``@timed(LATENCY)``. That line ran at the import, so only the wrapper can read it."""
+        if not any(node in ast.walk(line) for line in getattr(body.definition, "decorator_list", ())):
             return False
         for wrapper in (other for other in self._objects.code[1] if body.function in other.wrapped or _has_captured(other, body.function)):
             captured = (use for name in wrapper.function.__code__.co_freevars for use in _loads(name, wrapper))
@@ -315,11 +330,11 @@ class LoggedValues:
 
     def _is_each_value(self, test: Callable[[ast.AST, Body], bool], variable: str, body: Body) -> bool:
         """Tests all that a variable gets. An argument from a caller passes if nothing is known of its type."""
-        values = [(value, body) for value in (*_assigned_values(variable, body), *_inserted_values(variable, body))]
-        if _is_parameter(variable, body) and body in self._entered:
+        values = [(value, body) for value in (*assigned_values(variable, body), *_inserted_values(variable, body))]
+        if is_parameter(variable, body) and body in self._entered:
             if any(value.around or not (value.cls is Any or _is_scalar(value.cls)) for value in body.known.get(variable, UNKNOWN)):
                 return False
-        elif _is_parameter(variable, body):
+        elif is_parameter(variable, body):
             if not self._callers[body]:
                 return False
             for call, caller in self._callers[body]:
@@ -332,8 +347,13 @@ def _is_scalar(cls: Any) -> bool:
     return any(cls is other for other in (*SCALARS, *FORMS)) or any(base is enum.Enum for base in bases_of(cls))
 
 
-def _is_parameter(name: str, body: Body) -> bool:
-    return any(isinstance(node, ast.arg) and node.arg == name for node in body.nodes)
+def _dispatches(call: ast.Call, body: Body) -> bool:
+    """Recognizes ``singledispatch``, whose other functions the search has not read."""
+    return any("registry" in vars(function) for function in functions_in(resolve(call.func, body.names)))
+
+
+def _is_iterator(node: Optional[ast.AST]) -> bool:
+    return isinstance(node, ast.GeneratorExp) or (isinstance(node, ast.Call) and called_name(node) in ("iter", "map", "filter", "zip", "reversed", "enumerate"))
 
 
 def _has_captured(body: Body, function: Any) -> bool:
@@ -357,9 +377,3 @@ def _inserted_values(name: str, body: Body) -> Iterator[Optional[ast.AST]]:
             yield from (use.slice, outer.value)
         elif isinstance(use, ast.Attribute) and use.attr in _FILLING and isinstance(outer, ast.Call):
             yield from (*outer.args, *outer.keywords)
-
-
-def _assigned_values(name: str, body: Body) -> Iterable[Optional[ast.AST]]:
-    """Returns the expression of each assignment to a variable, or None if it has none of its own."""
-    parents = (body.parents[node] for node in body.nodes if isinstance(node, ast.Name) and node.id == name and isinstance(node.ctx, ast.Store))
-    return [parent.value if isinstance(parent, _ASSIGNMENTS) else getattr(parent, "context_expr", None) for parent in parents]

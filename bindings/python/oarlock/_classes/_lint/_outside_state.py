@@ -8,6 +8,7 @@ from __future__ import annotations
 import ast
 import collections
 import gc
+import itertools
 from collections.abc import Iterator
 from types import FunctionType, MethodWrapperType, ModuleType
 from typing import Any, NamedTuple, Optional
@@ -19,6 +20,7 @@ from ..._values._types import ANY, SCALARS, Type, assigned_names, set_by_post_in
 from .._functions import is_cached, mangled, member_of, namespace, resolve
 from .._refusals import Finding
 from ._constructors import functions_from, is_set_after_restore, mention, resets, run_after_restore
+from ._failing_calls import has_defaults
 from ._inference import Entrance, Program
 from ._logged_values import LoggedValues
 from ._search import CONSTRUCTORS, Body, Search
@@ -71,7 +73,7 @@ class _Uses:
         for entrance in methods:
             method = str(entrance)
             search.reached.clear()
-            search.enter(entrance)
+            self._logged.add(search.enter(entrance), search.bodies)
             for called, _, field, _ in search.reached:
                 if field and (called is next or type(called) is MethodWrapperType):
                     self.read.add(place := _Place(f"the iterator in the default factory of {field}"))
@@ -88,8 +90,19 @@ class _Uses:
                     self.written.add(place)
                 if changes:
                     self.changed.setdefault(place, method)
-                if reads:
+                if reads and not self._is_read_for_log(node, body):
                     self.read.add(place)
+
+    def _is_read_for_log(self, node: Any, body: Body) -> bool:
+        """Recognizes a counter or a time that only decides what is logged. Any other read may fail after a restart has reset the variable."""
+        parent, owner = body.parents[node], resolve(getattr(node, "value", node), body.names)
+        value = vars(owner).get(node.attr) if isinstance(node, ast.Attribute) and type(owner) is FunctionType else resolve(node, body.names)
+        if isinstance(parent, ast.Call) and ast.unparse(parent.func) == "next":
+            return type(value) is itertools.count and self._logged.is_only_logged(parent, body)
+        is_divisor = node is getattr(parent, "right", None) and isinstance(parent.op, (ast.Div, ast.FloorDiv, ast.Mod))
+        has_default = has_defaults(value) if isinstance(parent, ast.Subscript) else getattr(parent, "attr", "") in ("get", "setdefault")
+        is_safe = has_default or (type(value) in (int, float, bool) and not is_divisor) or bool(body.wrapped)  # A wrapper sets its own variables.
+        return is_safe and self._logged.is_only_logged(node, body)
 
     def _place(self, node: ast.AST, body: Body) -> Optional[_Place]:
         code = body.function.__code__
@@ -107,7 +120,7 @@ class _Uses:
         if issubclass(type(owner), ModuleType):
             return _variable(f"{namespace(owner, ModuleType).get('__name__')}.{name}", member_of(owner, name))
         if not issubclass(type(owner), type):
-            return None if self._logged.is_metric_of_library(owner) else _Place(f"{_class_name(type(owner))}.{name} of a global object")
+            return None if self._logged.is_metric(owner) else _Place(f"{_class_name(type(owner))}.{name} of a global object")
         if isinstance(node.value, ast.Name) and node.value.id in body.variables and not body.takes_class:
             t = next((t for t in self._types.values() if t.cls is owner), None)
             if t is not None and (name in t.keys or name in t.local or is_cached(t.cls, name)):

@@ -16,7 +16,7 @@ from typing import Any, Optional
 from ..._table import Table
 from .._functions import called_name
 from ._flow import Frame, arguments_of, is_called_by
-from ._inference import UNKNOWN, Program
+from ._inference import NONE, UNKNOWN, Program
 from ._logged_values import LoggedValues
 from ._search import Body
 
@@ -27,6 +27,7 @@ _TOTAL = frozenset(("abs", "bool", "len", "repr", "str", "isinstance", "lower", 
 _OPERATIONS = (ast.BinOp, ast.UnaryOp, ast.Compare, ast.JoinedStr, ast.FormattedValue, ast.Tuple, ast.List, ast.Dict, ast.IfExp, ast.keyword)
 _DIVISIONS = (ast.Div, ast.FloorDiv, ast.Mod, ast.Pow)
 _CHANGES = frozenset(("append", "appendleft", "extend", "clear", "sort", "reverse", "update", "setdefault", "add", "discard"))
+_GROWING = ("add", "update", "symmetric_difference_update")
 
 
 class _Dependent(Exception):
@@ -75,7 +76,7 @@ class Rounds:
         body = self._frame.body
         assigned = _assigned_in(self._loop.body)
         try:
-            start = _Round(body, ast.unparse(self._loop.target), frozenset(_supersets(self._items, body, 0)), unset=frozenset(assigned))
+            start = _Round(body, ast.unparse(self._loop.target), frozenset(_supersets(self._items, self._loop, body, 0)), unset=frozenset(assigned))
             self._block(self._loop.body, start)
         except _Dependent:
             return False
@@ -141,6 +142,7 @@ class Rounds:
     def _update(self, node: ast.AugAssign, at: _Round) -> None:
         target, varies = node.target, self._value(node.value, at)
         _require(not isinstance(node.op, _DIVISIONS) or isinstance(node.value, ast.Constant))
+        _require(not any(_may_be_missing(operand, at.body) for operand in (target, node.value)))
         if isinstance(target, ast.Subscript) and self._is_entry(target, at):
             if any(value.around or value.cls is Any for value in at.body.of(target)):  # A list changes in place.
                 _require(not varies)
@@ -159,7 +161,7 @@ class Rounds:
             self._follow(call, callees[0], at)
         elif name == "pop":
             self._value(call, at)
-        elif not self._logged.has_no_effect(call, at.body):
+        elif not (self._logged.is_report(call, at.body) and self._logged.has_no_effect(call, at.body)):
             varies = any([self._value(argument, at) for argument in (*call.args, *call.keywords)])
             if self._logged.is_log_call(call, at.body):
                 return
@@ -170,6 +172,7 @@ class Rounds:
                 return
             is_list = name == "append" and at.depth == 0 and _is_private_list(subject, self._loop, at.body)
             _require(is_list or (name in ("add", "update") and bool(self._frame.names(subject))))
+            _require(not is_list or _is_int(call.args[0], at.body) or not _is_summed(subject, at.body))  # The sum of floats depends on their order.
             self.filled_lists.update([ast.unparse(subject)] if is_list else [])
             self._filled.add(_last_name(subject))
             self._change(subject, at)
@@ -212,6 +215,7 @@ class Rounds:
         if isinstance(node, ast.Constant):
             return False
         if self._is_entry(node, at) or self._part_of_entry(node, at):
+            _require(not _may_be_missing(node, at.body))
             self._read_parts.add(self._part_of_entry(node, at))
             return False
         if isinstance(node, ast.Name):
@@ -344,31 +348,70 @@ def _assuming(test: ast.expr, outcome: bool, at: _Round) -> _Round:
     return dataclasses.replace(at, present=at.present | {container}, entries=at.entries | found, optional=at.optional - found)
 
 
-def _supersets(items: ast.AST, body: Body, depth: int) -> Iterator[str]:
+def _supersets(items: ast.AST, loop: ast.For, body: Body, depth: int) -> Iterator[str]:
     """Yields the dicts that have each item of a set as a key."""
     if depth > CALLS_MAX:
         return
     if isinstance(items, ast.Name) and len(stores := _stores(items.id, body)) == 1 and isinstance(body.parents[stores[0]], ast.Assign):
-        uses = (body.parents[node] for node in body.nodes if isinstance(node, ast.Name) and node.id == items.id)
-        if not any(isinstance(use, ast.Attribute) and use.attr in _CHANGES for use in uses):
-            yield from _supersets(body.parents[stores[0]].value, body, depth + 1)
+        between = _run_between(stores[0], loop.iter, body)
+        uses = (body.parents[node] for node, _ in between if isinstance(node, ast.Name) and node.id == items.id and node in body.parents)
+        if not any(body.callees.get(use) or getattr(use, "attr", "") in _GROWING for use in uses):
+            shrunk = {name for node, owner in between for name in _shrunk_by(node, owner)}
+            yield from (text for text in _supersets(body.parents[stores[0]].value, loop, body, depth + 1) if text.rpartition(".")[2] not in shrunk)
     elif isinstance(items, ast.BinOp) and isinstance(items.op, (ast.BitAnd, ast.Sub)):
         for side in (items.left, items.right) if isinstance(items.op, ast.BitAnd) else (items.left,):
-            yield from _supersets(side, body, depth)
+            yield from _supersets(side, loop, body, depth)
     elif isinstance(items, ast.Call) and called_name(items) in ("set", "frozenset", "keys", "intersection", "difference"):
         parts = [getattr(items.func, "value", None), *(items.args if called_name(items) != "difference" else ())]
-        yield from (text for part in parts if part for text in _supersets(part, body, depth))
+        yield from (text for part in parts if part for text in _supersets(part, loop, body, depth))
     elif isinstance(items, ast.SetComp):
         key = ast.unparse(items.elt)
-        for loop in items.generators:
-            is_pairs = isinstance(loop.iter, ast.Call) and called_name(loop.iter) in ("items", "range") and isinstance(loop.target, ast.Tuple)
-            if is_pairs and ast.unparse(getattr(loop.target, "elts", [loop])[0]) == key:
-                yield ast.unparse(loop.iter).partition(f".{called_name(loop.iter)}(")[0]  # type: ignore[arg-type]
-            elif ast.unparse(loop.target) == key:
-                yield from _supersets(loop.iter, body, depth)
-            yield from (text for test in loop.ifs for text in _assuming(test, True, _Round(body, key)).present)
+        for each in items.generators:
+            is_pairs = isinstance(each.iter, ast.Call) and called_name(each.iter) in ("items", "range") and isinstance(each.target, ast.Tuple)
+            if is_pairs and ast.unparse(getattr(each.target, "elts", [each])[0]) == key:
+                yield ast.unparse(each.iter).partition(f".{called_name(each.iter)}(")[0]  # type: ignore[arg-type]
+            elif ast.unparse(each.target) == key:
+                yield from _supersets(each.iter, loop, body, depth)
+            yield from (text for test in each.ifs for text in _assuming(test, True, _Round(body, key)).present)
     if isinstance(items, (ast.Name, ast.Attribute)) and not any(value.around[:1] == (list,) for value in body.of(items)):
         yield ast.unparse(items)
+
+
+def _run_between(first: ast.AST, last: ast.AST, body: Body) -> list[tuple[ast.AST, Body]]:
+    """Returns the nodes between two, and those of the functions that they run."""
+    order = list(body.nodes)
+    found, seen = [(node, body) for node in order[order.index(first) + 1 : order.index(last)]], {body}
+    for node, owner in found:
+        callees = [callee for callee in owner.callees[node] if callee not in seen]
+        seen.update(callees)
+        found += ((inner, callee) for callee in callees for inner in callee.nodes)
+    return found
+
+
+def _shrunk_by(node: ast.AST, body: Body) -> list[str]:
+    """Returns the last name of a container that may lose keys through a node."""
+    parent = body.parents.get(node)
+    if not isinstance(node, (ast.Name, ast.Attribute)):
+        return []
+    is_removal = getattr(parent, "attr", "") in ("pop", "popitem", "clear") or isinstance(getattr(parent, "ctx", None), ast.Del)
+    return [_last_name(node)] if is_removal or not isinstance(node.ctx, ast.Load) else []
+
+
+def _may_be_missing(node: ast.AST, body: Body) -> bool:
+    """Recognizes a key that only some of the inner dicts may have, and an operand that may be None although no code tests it."""
+    if isinstance(node, ast.Subscript) and isinstance(node.slice, ast.Constant) and any(value.around for value in body.of(node.value)):
+        return True
+    parent = body.parents[node]
+    is_ordered = isinstance(parent, ast.Compare) and any(isinstance(operator, (ast.Lt, ast.LtE, ast.Gt, ast.GtE)) for operator in parent.ops)
+    if not body.of(node) & NONE or not (is_ordered or isinstance(parent, (ast.BinOp, ast.AugAssign))):
+        return False
+    uses = (body.parents[other] for other in body.nodes if type(other) is type(node) and ast.unparse(other) == ast.unparse(node))
+    return not any(isinstance(use, (ast.If, ast.BoolOp, ast.UnaryOp)) or ast.unparse(use).endswith(("is None", "is not None")) for use in uses)
+
+
+def _is_summed(variable: ast.AST, body: Body) -> bool:
+    calls = (node for node in body.nodes if isinstance(node, ast.Call) and called_name(node) == "sum")
+    return any(ast.unparse(variable) in _mentioned(call) for call in calls)
 
 
 def _stores(variable: str, body: Body) -> list[ast.AST]:

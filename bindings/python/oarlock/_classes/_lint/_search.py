@@ -166,6 +166,7 @@ class Search:
         self._site: Optional[tuple[Body, ast.AST]] = None
         self._received: Optional[Type] = None  # The argument whose constructor is being read.
         self._creating: set[str] = set()
+        self._wrappers: set[ast.AST] = set()  # The definitions of those that it has read as functions of their own.
         self.bodies: list[Body] = []
         self.reached: list[Reached] = []
         self.omitted: list[tuple[type, str]] = []  # The fields that get their default in a new object.
@@ -245,6 +246,7 @@ class Search:
             results[key] = UNKNOWN  # A recursion gets this.
             outer = self._site, self._callees
             body = self._read[id(results), key] = Body(function, owner, takes_class, arguments)
+            self._wrappers.update([body.definition] if body.wrapped and body.definition else [])
             for node in self._walk(body):
                 self._site = body, node
                 self._callees = body.callees[node] = []
@@ -268,7 +270,7 @@ class Search:
             node = next(path[-1][1], None)
             if node is None:
                 yield path.pop()[0]
-            elif node not in undone and not (isinstance(node, ast.Call) and resolve(node.func, body.names) is from_caller):
+            elif node not in undone and node not in self._wrappers and not (isinstance(node, ast.Call) and resolve(node.func, body.names) is from_caller):
                 body.parents[node] = path[-1][0]
                 path.append((node, iter(body.children(node))))
 
