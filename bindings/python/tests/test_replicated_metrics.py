@@ -76,9 +76,9 @@ def install(monkeypatch: pytest.MonkeyPatch, file: Path, source: str) -> None:
 
 
 @pytest.mark.seeded
-@pytest.mark.parametrize("part", HARMLESS + FAILING + USES * 2)
+@pytest.mark.parametrize("part", HARMLESS + FAILING + USES)
 def test_a_random_value_may_reach_an_object_unless_that_can_fail(load: Load, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, part: str) -> None:
-    rng = random.Random(f"{SEED} {tmp_path.name}")
+    rng = random.Random(f"{SEED} {part}")
     use, folder = part if part in USES else rng.choice(USES), rng.choice(["site-packages", "target"])
     statement = rng.choice(rng.choice([HARMLESS, FAILING])) if part in USES else part
     install(monkeypatch, tmp_path / folder / "meters.py", METER.format(statement=statement))

@@ -15,7 +15,7 @@ import json
 import threading
 import time
 import warnings
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from types import BuiltinFunctionType, FunctionType, SimpleNamespace
 from typing import Any, Optional
 
@@ -159,8 +159,7 @@ class Outlet:
         code, definition = function.__code__, definition_of(function)
         if not isinstance(definition, (ast.FunctionDef, ast.Lambda)):
             return True
-        parts: Sequence[ast.AST] = definition.body if isinstance(definition.body, list) else [definition.body]
-        nodes = [node for part in parts for node in ast.walk(part)]
+        nodes = list(ast.walk(definition.body)) if isinstance(definition, ast.Lambda) else [node for part in definition.body for node in ast.walk(part)]
         names = {**visible_names(function), **dict.fromkeys((*code.co_varnames, *code.co_cellvars, *_parameters(definition)))}
         given = _parameters(definition) - {"self"}
         return _may_swallow_errors(code.co_name, nodes) or any(_divides_by(node, given) or self.may_fail(node, definition, names) for node in nodes)

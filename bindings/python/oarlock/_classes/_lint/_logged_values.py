@@ -270,7 +270,7 @@ class LoggedValues:
         return metrics if all(found) and not any(self._objects.may_fail(node, place, body) for place in metrics) else []
 
     def _is_never_read(self, place: Place) -> bool:
-        return all(self._are_uses_harmless(each) for each in (place, *self._objects.sharing_data(place)))
+        return self._are_uses_harmless(place) and all(map(self._are_uses_harmless, self._objects.sharing_data(place)))
 
     def _are_uses_harmless(self, place: Place) -> bool:
         def is_harmless(node: ast.AST, body: Body) -> bool:

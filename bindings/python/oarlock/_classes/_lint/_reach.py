@@ -21,6 +21,7 @@ from .._functions import LOGGERS, METRICS, bases_of, functions_in, is_in, is_sta
 
 OBJECTS_MAX = 2000
 
+_SCALAR_IDS = frozenset(map(id, SCALARS))  # A metaclass may define a hash.
 _WITHOUT_DATA = (type, ModuleType, FunctionType, BuiltinFunctionType, MethodType, tuple, frozenset, re.Pattern, enum.Enum, *RESOURCES)
 
 
@@ -50,7 +51,7 @@ class Reach:
         for value in pending:
             if id(value) not in seen and len(seen) < OBJECTS_MAX:
                 seen[id(value)] = value
-                pending += (inner for inner in self._visit(value) if not any(type(inner) is cls for cls in SCALARS))
+                pending += (inner for inner in self._visit(value) if id(type(inner)) not in _SCALAR_IDS)
         self.is_complete = len(seen) < OBJECTS_MAX
 
     def _visit(self, value: Any) -> Iterator[Any]:
