@@ -410,6 +410,42 @@ def run_mirrors(readers: list[tuple[Any, Oracle]], steps: list[Callable[[], None
     assert sum(mirror.split_entries for mirror in mirrors)
 
 
+@oarlock.replicated
+class TimedBoard(Board):
+    def __init__(self) -> None:
+        super().__init__()
+        self.later = oarlock.Timers()
+
+    @oarlock.command
+    def plan(self, numbers: list[int]) -> None:
+        for position, number in enumerate(numbers):
+            self.later.set(f"{position} {number}", 0)
+
+    @oarlock.on_timer("later")
+    def step(self, name: str) -> None:
+        """Takes a row through the texts "", "x" and "xx", and then deletes it."""
+        key = "a", int(name.split()[1])
+        row = self.rows.pop(key, None)
+        if row is None or len(row.text) < 2:
+            self.rows[key] = Row(0, "" if row is None else row.text + "x")
+
+
+@pytest.mark.seeded
+def test_timers_and_a_command_in_one_entry_give_one_change_for_each_row() -> None:
+    rng, steps = random.Random(SEED), [0, 0, 0]
+    with served(TimedBoard) as (_, board):
+        mirror, batches = Mirror(board, Oracle(board, rng), Span(), 0), iter(board.between().using(old=True))
+        mirror.apply(next(batches))
+        for _ in range(15):
+            numbers = rng.choices(range(len(steps)), k=rng.randrange(8))
+            board.plan(numbers)
+            steps = [(count + numbers.count(number)) % 4 for number, count in enumerate(steps)]
+            index = board.edit([("b", 0)], [])
+            while ("b", 0) not in mirror.rows or mirror.rows["b", 0].entry < index:
+                mirror.apply(next(batches))
+            assert mirror.rows == {("b", 0): Row(index), **{("a", number): Row(0, "x" * (count - 1)) for number, count in enumerate(steps) if count}}
+
+
 @pytest.fixture
 def small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_history, "BATCH_BYTES", 600)
