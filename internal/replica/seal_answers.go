@@ -363,7 +363,7 @@ func (h *answerHold) judge(now time.Duration, answer *withheldAnswer) (maySend b
 		return true
 	}
 	outcomes, kind, waits := h.count(now, answer)
-	mayVanish := h.countBuilds() > 2 || outcomes.MayAnswer() && h.lacksOtherBuild(outcomes)
+	mayVanish := h.countBuilds() > 2 || outcomes.MayAnswer() && h.isMinorityAfterDifference(outcomes)
 	switch isCautious := mayVanish && r.hasCheapHash() && h.gaveUpIn != r.term; {
 	case isCautious:
 		kind = max(kind, disputeCaution)
@@ -379,17 +379,10 @@ func (h *answerHold) judge(now time.Duration, answer *withheldAnswer) (maySend b
 	return false
 }
 
-// lacksOtherBuild reports whether only a minority has an outcome, because members with another build are stopped or behind. One that
-// is down does not count, or its death would slow all later writes.
-func (h *answerHold) lacksOtherBuild(o seal.Outcomes) bool {
+// isMinorityAfterDifference reports whether only a minority has an outcome, in a rollout that a check has already found faulty.
+func (h *answerHold) isMinorityAfterDifference(o seal.Outcomes) bool {
 	r := h.r
-	if isMajority := 2*o.Voters > len(r.membership.Voters); isMajority {
-		return false
-	}
-	return slices.ContainsFunc(h.peers, func(p outcomePeer) bool {
-		isLeftOut := p.isBehind && h.isInReach(p.member)
-		return isLeftOut && p.build != 0 && p.build != r.checks.build
-	})
+	return len(r.quarantine.differences) > 0 && h.isMixed() && 2*o.Voters <= len(r.withoutWitnesses(r.membership).Voters)
 }
 
 // count compares an answer with the peers' outcomes. It also returns the worst difference, and whether a missing outcome may help.
