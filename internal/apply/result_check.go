@@ -55,18 +55,20 @@ type savedResults struct {
 type resultChecksum struct {
 	Index uint64 `json:"index"`
 	Sum   uint32 `json:"sum"`
-	// Head is the headChecksum of the result. It is set only in a run whose start has a snapshot.
-	Head uint32 `json:"head,omitempty"`
+	// These two are set only in a run whose start has a snapshot.
+	Head   uint32 `json:"head,omitempty"` // covers the length and the first byte
+	IsText bool   `json:"text,omitempty"`
 }
 
-// headChecksum covers what stray bytes cannot change: a result's length, and all of a text. Of anything else it covers the
-// first byte, because padding follows a field.
-func headChecksum(result []byte) uint32 {
-	head := bytes.TrimSuffix(result, []byte{0})
-	if bytes.ContainsFunc(head, isBinary) {
-		head = result[:1]
-	}
-	return crc32.Update(uint32(len(result)), castagnoli, head)
+func (r *resultChecksum) describe(result []byte) {
+	r.Head = crc32.Update(uint32(len(result)), castagnoli, result[:min(len(result), 1)])
+	r.IsText = !bytes.ContainsFunc(bytes.TrimSuffix(result, []byte{0}), isBinary)
+}
+
+// mayDifferByPadding reports whether both results can be one struct. Its padding follows a field, and may look like text in one run.
+func (r *resultChecksum) mayDifferByPadding(other resultChecksum) bool {
+	areBothText := r.IsText && other.IsText
+	return r.Head == other.Head && !areBothText
 }
 
 func isBinary(r rune) bool { return r == utf8.RuneError || unicode.IsControl(r) && !unicode.IsSpace(r) }
@@ -194,7 +196,7 @@ func (c *ResultCheck) startedEmpty() bool {
 	return c.start != "" && c.start == c.saved.Start && c.saved.ShowsState
 }
 
-const strayBytesAdvice = "in C, clear a struct with memset before you fill it, because its padding and the rest of its arrays have stray bytes"
+const strayBytesAdvice = "in C, clear a struct with memset before you fill it, because its padding, its unset fields and the rest of its arrays have stray bytes"
 
 // Compare records the results of a batch. If a result differs from that of the previous run, it returns an error, or a
 // warning if stray bytes are the likely cause. A run has at most one warning.
@@ -206,10 +208,10 @@ func (c *ResultCheck) Compare(entries []statemachine.Entry, results [][]byte) (w
 		index, sum := entries[i].Index, crc32.Checksum(results[i], castagnoli)
 		current := resultChecksum{Index: index, Sum: sum}
 		if c.start != "" {
-			current.Head = headChecksum(results[i])
+			current.describe(results[i])
 		}
 		was, known := c.previous[index]
-		switch mayBeStray := was.Head == current.Head && c.startedEmpty(); {
+		switch mayBeStray := current.mayDifferByPadding(was) && c.startedEmpty(); {
 		case !known, was.Sum == sum, mayBeStray && c.warned:
 		case mayBeStray:
 			c.warned = true

@@ -137,6 +137,7 @@ func TestResultCheckTellsStrayBytesFromACounterThatSnapshotsLeaveOut(t *testing.
 	stray := func(count int) []byte {
 		return binary.LittleEndian.AppendUint64(nil, random.Uint64())[:count]
 	}
+	var padding byte // It makes a struct look like text in the second run.
 	forms := []struct {
 		result   func(counter uint32) []byte
 		hasStray bool
@@ -147,6 +148,7 @@ func TestResultCheckTellsStrayBytesFromACounterThatSnapshotsLeaveOut(t *testing.
 		{func(n uint32) []byte { return append(binary.LittleEndian.AppendUint32(nil, n), stray(4)...) }, true},
 		{func(n uint32) []byte { return append(append([]byte{byte(n % 8)}, stray(3)...), 5, 0, 0, 0) }, true},
 		{func(n uint32) []byte { return append(fmt.Appendf(nil, "%d left\x00", n%10), stray(8)...) }, true},
+		{func(n uint32) []byte { return []byte{'A' + byte(n%8), padding, 100, 0} }, true},
 	}
 	for range 60 {
 		dir, form := t.TempDir(), forms[random.IntN(len(forms))]
@@ -172,8 +174,10 @@ func TestResultCheckTellsStrayBytesFromACounterThatSnapshotsLeaveOut(t *testing.
 			}
 			return warnings, nil
 		}
+		padding = 0
 		_, err := run(first)
 		require.NoError(t, err)
+		padding = 'U'
 		warnings, err := run(first + kept)
 		require.Equal(t, kept != 0, err != nil, "%q: %v", form.result(first), err)
 		require.Equal(t, form.hasStray, warnings == 1)
