@@ -43,13 +43,17 @@ func TestFlagsChooseTheServerAndItsDirectory(t *testing.T) {
 }
 
 func TestWrongFlagsStartNothing(t *testing.T) {
+	file, err := os.Executable()
+	require.NoError(t, err)
 	t.Chdir(t.TempDir())
 	list := fmt.Sprint("1@127.0.0.1:", testcluster.Ports(t, 1))
 	for want, arguments := range map[string][]string{
 		"flag -members": nil,
 		"missing.toml":  {"-members", list, "-settings", "missing.toml"},
-		"Options.Dir":   {"-members", list, "-data", ""},
-		"Options.ID":    {"-members", list, "-id", "0"},
+		"flag -data":    {"-members", list, "-data", ""},
+		"flag -id":      {"-members", list + ",2@127.0.0.1:1"},
+		"with the flag": {"-members", list, "2", "-settings", "ignored.toml"},
+		"is a file":     {"-members", list, "-data", file},
 	} {
 		_, err := runWithFlags(t, oarlock.Options{}, "", arguments...)
 		require.ErrorContains(t, err, want)
@@ -58,7 +62,7 @@ func TestWrongFlagsStartNothing(t *testing.T) {
 		_, err := runWithFlags(t, o, list)
 		require.ErrorContains(t, err, "leave them empty")
 	}
-	_, err := oarlock.AddFlags(flag.NewFlagSet("server", flag.ContinueOnError), list)(t.Context(), oarlock.Options{})
+	_, err = oarlock.AddFlags(flag.NewFlagSet("server", flag.ContinueOnError), list)(t.Context(), oarlock.Options{})
 	require.ErrorContains(t, err, "not parsed")
 	files, err := os.ReadDir(".")
 	require.NoError(t, err)

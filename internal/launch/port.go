@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"net"
+	"syscall"
 
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node"
@@ -58,6 +59,9 @@ func (o Options) profile(c *config.Config, id raft.ServerID) (p config.Profile, 
 		if err := o.dir().Profile(&stored); err != nil && (o.Name == "" || o.Tags == nil) {
 			if errors.Is(err, fs.ErrPermission) { // The file may be intact, or not exist.
 				return p, fmt.Errorf("oarlock: %w", err)
+			}
+			if errors.Is(err, syscall.ENOTDIR) {
+				return p, fmt.Errorf("oarlock: the data directory %s is a file, or lies below one; name a directory", o.dir())
 			}
 			return p, fmt.Errorf("oarlock: %w; delete the file, and pass Options.Name and Options.Tags again", err)
 		}
