@@ -3,6 +3,7 @@ package main
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -54,7 +55,9 @@ func outlastingOutages(group tables.Source) tables.Source {
 				fmt.Fprintln(stderr, "a server answers again")
 			}
 			code := wire.CodeOf(err)
-			isFinal := code.Class() == wire.ClassUsage || code.Class() == wire.ClassResult || code.Lasts() || code == wire.CodeNoGroup
+			isRefusal := code.Class() == wire.ClassUsage || code.Class() == wire.ClassResult || code.Lasts() || code == wire.CodeNoGroup
+			// An attempt that has timed out was still retrying, as for a shard that a restarted server has not opened yet.
+			isFinal := isRefusal && !errors.Is(err, context.DeadlineExceeded)
 			if err == nil || isFinal || !clock.Sleep(ctx, followRetryPause) {
 				return page, err
 			}

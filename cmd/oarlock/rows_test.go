@@ -221,6 +221,16 @@ func TestRowsFollowShardsThroughAnOutage(t *testing.T) {
 	oarlock(t, "rows", "-c", c.Address(1), "--follow").fails(t, exitUsage, "TABLE is missing")
 }
 
+func TestFollowOutlastsAShardThatIsNotOpenYetButNotOneThatIsGone(t *testing.T) {
+	failures := []error{fmt.Errorf("%w: %w", context.DeadlineExceeded, wire.ErrNoGroup), wire.ErrNoGroup}
+	_, err := outlastingOutages(func(context.Context, wire.RowsRequest) (page wire.ClientRows, err error) {
+		err, failures = failures[0], failures[1:]
+		return page, err
+	})(t.Context(), wire.RowsRequest{})
+	require.ErrorIs(t, err, wire.ErrNoGroup)
+	require.Empty(t, failures)
+}
+
 func TestRowsAreLinearizableAndNeedAReplicaThatServesReads(t *testing.T) {
 	slowtest.Mark(t)
 	t.Parallel()
