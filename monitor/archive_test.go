@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -43,6 +44,7 @@ func TestArchiveIsBehindFromMinutesAfterTheArchiverStopsUntilItReportsOrABackupI
 		c, store := startShardCluster(t, 3, 1), archive.Directory(t.TempDir())
 		after := func(wait time.Duration) []bool {
 			time.Sleep(wait)
+			synctest.Wait() // Otherwise a server could change between its metric and its notes.
 			behind, watched := c.archiveIsBehind()
 			return []bool{behind, watched}
 		}
