@@ -116,6 +116,10 @@ func (l *checkLeader) decideSeal(now time.Duration) {
 		}
 	}
 	round.seal = check.Decide(awaited)
+	// The member that has asked may be one that an operator has released. Its report decides, and an idle group has no next check.
+	if mayLackChoice := round.isForMember() && len(awaited) > 0; mayLackChoice && round.seal != nil && !round.seal.Forced {
+		round.seal = nil
+	}
 	isOver := len(awaited) == 0 && (check.HasQuorum || now >= round.reportedAt+r.checks.publishDelay())
 	switch {
 	case round.seal != nil:
@@ -123,6 +127,11 @@ func (l *checkLeader) decideSeal(now time.Duration) {
 	case s.isOpen && isOver: // Another check would hardly end better, and each one pauses the group.
 		s.isOpen, s.covered, s.wanted, s.repeatAt = false, 0, 0, now+max(r.timeoutMax(), 10*r.hashes.cost)
 	}
+}
+
+// isForMember reports whether a member has asked for the check, and not a client.
+func (round *checkRound) isForMember() bool {
+	return round.call != nil && round.call.done == Completion(unreadResult{})
 }
 
 // awaits reports whether a check waits for a member's report. One that is down or behind delays nothing, or the writes would stop at
