@@ -55,9 +55,11 @@ func outlastingOutages(group tables.Source) tables.Source {
 				fmt.Fprintln(stderr, "a server answers again")
 			}
 			code := wire.CodeOf(err)
-			isRefusal := code.Class() == wire.ClassUsage || code.Class() == wire.ClassResult || code.Lasts() || code == wire.CodeNoGroup
+			isWrongRequest := code.Class() == wire.ClassUsage || code.Class() == wire.ClassResult
+			needsOperator := code.Lasts() || code == wire.CodeNoGroup
 			// An attempt that has timed out was still retrying, as for a shard that a restarted server has not opened yet.
-			isFinal := isRefusal && !errors.Is(err, context.DeadlineExceeded)
+			hasTimedOut := errors.Is(err, context.DeadlineExceeded)
+			isFinal := (isWrongRequest || needsOperator) && !hasTimedOut
 			if err == nil || isFinal || !clock.Sleep(ctx, followRetryPause) {
 				return page, err
 			}

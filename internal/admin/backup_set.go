@@ -196,9 +196,11 @@ func (d *setDownload) addGroup(ctx context.Context, group raft.GroupID) (written
 	}
 	began := time.Now()
 	err = withPart(d.source(ctx, group, d.silent), awaitOutputAndWrite)
+	hasWaitedEnough := ctx.Err() != nil || errors.Is(err, wire.ErrNoLeader)
+	mayRetry := err != nil && !written && !hasWaitedEnough
 	// Try once more, and now also ask the servers that did not answer at the start.
 	switch again := d.source(ctx, group, nil); {
-	case err == nil || written || ctx.Err() != nil || errors.Is(err, wire.ErrNoLeader):
+	case !mayRetry:
 	case errors.Is(err, errOutputBusy):
 		err = d.withOutput(ctx, nil, func() error { return withPart(again, write) })
 	default:

@@ -117,7 +117,9 @@ func (l *checkLeader) decideSeal(now time.Duration) {
 	}
 	round.seal = check.Decide(awaited)
 	// The member that has asked may be one that an operator has released. Its report decides, and an idle group has no next check.
-	if mayLackChoice := round.isForMember() && len(awaited) > 0; mayLackChoice && round.seal != nil && !round.seal.Forced {
+	mayAwaitAsker := round.isForMember() && len(awaited) > 0
+	hasOperatorsChoice := round.seal != nil && round.seal.Forced
+	if mayAwaitAsker && !hasOperatorsChoice {
 		round.seal = nil
 	}
 	isOver := len(awaited) == 0 && (check.HasQuorum || now >= round.reportedAt+r.checks.publishDelay())
